@@ -63,16 +63,19 @@ def _running_at(info: dict[str, Any]) -> float:
 
 
 def _all_running(site: BenchSite, deployments: list[str]) -> float:
-    """Return when the last of these began to run. They are asked seldom: the machine has better things to do."""
-    last = 0.0
+    """Return when the last of these began to run.
+
+    Nobody watches the bare starts, so one short list a second watches these. The timelines are read afterwards.
+    """
     limit = time.monotonic() + PATIENCE_S
-    for deployment in deployments:
-        while (info := _post(site, "/dms/node/deployment/info", {"ID": deployment}))["Status"] != "Running":
-            if info["Status"] == "Failed" or time.monotonic() > limit:
-                raise RuntimeError(f"{deployment} is {info['Status']}: {info['Reason']}")
-            time.sleep(0.5)
-        last = max(last, _running_at(info))
-    return last
+    starting = {"Status": ["Preparing", "Committing", "Provisioning"], "Limit": 1}
+    while _post(site, "/dms/node/deployment/list", starting)["Deployments"] and time.monotonic() < limit:
+        time.sleep(1)
+    found = [_post(site, "/dms/node/deployment/info", {"ID": deployment}) for deployment in deployments]
+    for deployment, info in zip(deployments, found, strict=True):
+        if info["Status"] != "Running":
+            raise RuntimeError(f"{deployment} is {info['Status']}: {info['Reason']}")
+    return max(map(_running_at, found))
 
 
 def _ours(site: BenchSite, count: int, each: int) -> float:
