@@ -34,6 +34,7 @@ from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.services.submit import deployment_submit, read_given
 from deployments.services.teams import own_team, team_set
+from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -75,7 +76,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         replace_same=request.replace,
     )
     warnings = [problem.document() for problem in given.parsed.doubts]
-    told = list(deployment.events.filter(kind="notice").order_by("pk").values_list("data", flat=True))
+    told = notices_of(deployment.pk)
     return messages.NewDeploymentResponse(
         status="OK",
         ensemble_id=deployment.pk,

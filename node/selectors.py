@@ -37,10 +37,20 @@ from node.models import (
 
 def host_node() -> Node:
     """Return the node whose key is the site's: the first one, made by `./dms up`."""
-    node = Node.objects.select_related("identity").order_by("created_at", "pk").first()
+    node = _first_node.first(None, "")
     if node is None:
         raise Refusal("not_found", "this site has no node yet", status=404, hint=f"start the site: {DMS} up")
     return node
+
+
+@Repeated
+def _first_node(key: UUID | None, name: str) -> QuerySet[Node]:
+    nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
+    if key:
+        nodes = nodes.filter(pk=key)
+    elif name:
+        nodes = nodes.filter(name=name)
+    return nodes[:1]
 
 
 def node_option(node: Node) -> str:
@@ -69,13 +79,8 @@ def node_named(text: str) -> Node:
 
 def local_node() -> Node:
     """Return the node this process acts for: by DMS_NODE_ID, by DMS_NODE (a name), else the site's first."""
-    nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
     key, name = os.environ.get("DMS_NODE_ID", ""), os.environ.get("DMS_NODE", "")
-    if key:
-        nodes = nodes.filter(pk=key)
-    elif name:
-        nodes = nodes.filter(name=name)
-    node = nodes.first()
+    node = _first_node.first(UUID(key) if key else None, name)
     if node is None:
         what = f"node {key or name} not found" if key or name else "this site has no node yet"
         raise Refusal("not_found", what, status=404, hint=f"start the site: {DMS} up")
@@ -108,7 +113,7 @@ def busy_share(node: Node, now: datetime) -> float | None:
     The result is the higher of the newest sample and the mean of the last `cpu_sustained_s`. So a machine that is
     busy now ranks below an idle one, and so does one that is idle only for a moment.
     """
-    recent = [float(percent) for (percent,) in _busy.plain(now, node.pk)]
+    recent = _busy(now, node.pk)
     if not recent:
         sample = latest_sample(node)
         recent = [sample.cpu_percent] if sample else []

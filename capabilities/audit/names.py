@@ -13,6 +13,8 @@ from django.apps import apps
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import models
 
+from capabilities.repeated import Repeated
+
 State = Mapping[str, Any]
 Row = tuple[type[models.Model], object]
 DID = "did:"
@@ -46,12 +48,10 @@ class Names:
             keys = {key for key in unknown[model] if (model, key) not in self.rows}
             if not keys:
                 continue
-            around = [one.name for one in model._meta.concrete_fields if one.is_relation]
-            left_out = getattr(model, "not_recorded", ())
-            rows = model._base_manager.filter(pk__in=keys).select_related(*around)
-            for row in rows.defer(*(name for name in left_out if name not in around)):
+            # Most entries name one row of each model.
+            for row in _one_named(model, *keys) if len(keys) == 1 else _named(model, *keys):
                 self.keep(row)
-                for name in around:
+                for name in _around(model):
                     # Read no name that is not wanted: that could need further queries.
                     other = getattr(row, name)
                     if other is not None and other.pk in unknown.get(type(other), ()):
@@ -75,6 +75,20 @@ class Names:
             if known and known != value:
                 found[name.removesuffix("_id")] = known
         return found
+
+
+def _around(model: type[models.Model]) -> list[str]:
+    return [one.name for one in model._meta.concrete_fields if one.is_relation]
+
+
+def _named(model: type[models.Model], *keys: object) -> models.QuerySet[Any]:
+    """Return rows with those that they refer to, and without their long columns."""
+    around = _around(model)
+    rows = model._base_manager.filter(pk__in=keys).select_related(*around)
+    return rows.defer(*(name for name in getattr(model, "not_recorded", ()) if name not in around))
+
+
+_one_named = Repeated(_named)
 
 
 def references(model: type[models.Model]) -> dict[str, type[models.Model]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 from django.db import IntegrityError, transaction
@@ -54,12 +54,12 @@ def seal_next() -> int:
 
 
 @Repeated
-def _unsealed(now: datetime) -> QuerySet[AuditEntry, int]:
+def _unsealed() -> QuerySet[AuditEntry, int]:
     return AuditEntry.objects.filter(seal=None).values_list("pk", flat=True)[:1]
 
 
 def _seal_batch() -> int:
-    if not _unsealed(timezone.now()):
+    if not _unsealed():
         return 0
     key = custody.node_signer()
     try:

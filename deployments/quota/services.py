@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
 
 from django.db import transaction
 from django.db.models import Q, QuerySet
-from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.repeated import Repeated
@@ -30,13 +28,13 @@ def limits_in(row: Quota | None) -> Limits:
 
 
 @Repeated
-def _limiting(now: datetime, identity_id: int) -> QuerySet[Quota, Quota]:
+def _limiting(identity_id: int) -> QuerySet[Quota, Quota]:
     return Quota.objects.filter(Q(identity=identity_id) | Q(identity=None))
 
 
 def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
     """Return the limits that apply to an account, those set only for it, and those for everybody."""
-    rows = {row.identity_id: row for row in _limiting(timezone.now(), identity.pk)}
+    rows = {row.identity_id: row for row in _limiting(identity.pk)}
     own, everybody = limits_in(rows.get(identity.pk)), limits_in(rows.get(None))
     return own.over(everybody), own, everybody
 

@@ -93,11 +93,11 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
     usage: Mapping[str, Any] | None = None
     status = ""
     for _ in range(STEPS_MAX):
-        peek = status or Deployment.objects.filter(pk=deployment_id).values_list("status", flat=True).first()
+        peek = status or _status.first(deployment_id)
         if peek in PLACING and usage is None and OUTSIDE.probe is not None:
             usage = OUTSIDE.probe.usage()
         with transaction.atomic():
-            deployment = _locked(deployment_id, placing=peek in PLACING)
+            deployment = _locked.first(deployment_id, peek in PLACING)
             if deployment is None:
                 return ""
             moved = _step(deployment, usage, has_room=has_room)
@@ -107,7 +107,13 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
     return status
 
 
-def _locked(deployment_id: str, *, placing: bool) -> Deployment | None:
+@Repeated
+def _status(deployment_id: str) -> QuerySet[Deployment, str]:
+    return Deployment.objects.filter(pk=deployment_id).values_list("status", flat=True)
+
+
+@Repeated
+def _locked(deployment_id: str, placing: bool) -> QuerySet[Deployment]:
     """Lock the deployment's row and return it, with the long columns and the related rows that only placing needs."""
     # Most deployments have no part on other sites, and need no questions about them.
     shared = Exists(Share.objects.filter(deployment=OuterRef("pk")))
@@ -115,10 +121,10 @@ def _locked(deployment_id: str, *, placing: bool) -> Deployment | None:
     locked = Deployment.objects.select_for_update(of=("self",), no_key=True)
     rows = locked.filter(pk=deployment_id).annotate(shared=shared, moving=moving)
     if not placing:
-        return rows.defer(*DOCUMENTS).first()
+        return rows.defer(*DOCUMENTS)
     unread = [name for name in DOCUMENTS if name not in NEEDED_TO_PLACE]
     rows = rows.select_related("owner", "orchestrator__identity")
-    return rows.defer(*unread, *under("orchestrator", NODE_DOCUMENTS)).first()
+    return rows.defer(*unread, *under("orchestrator", NODE_DOCUMENTS))
 
 
 def _step(deployment: Deployment, usage: Mapping[str, Any] | None, *, has_room: bool = False) -> bool:
@@ -297,13 +303,20 @@ def _update(deployment: Deployment, usage: Mapping[str, Any] | None) -> bool:
     return _provision(deployment, whole=not redeploy.missing_nodes(deployment, ensemble))
 
 
-def _provision(deployment: Deployment, *, whole: bool = True) -> bool:
-    """Start placed allocations, level by level; the deployment can be Running only if all are placed (`whole`)."""
-    # Read only the columns needed for the decision: every start of an allocation leads here, and there may be many.
+@Repeated
+def _by_level(deployment_id: str) -> QuerySet[Allocation, Any]:
+    """Return only the columns that decide what starts: every start of an allocation leads here."""
     fields = (
         "level", "name", "node", "node__site", "start_wanted", "status", "health", "awaited_to_end", "early_ends"
     )  # fmt: skip
-    found = list(deployment.allocations.order_by("level").values_list(*fields, named=True))
+    return (
+        Allocation.objects.filter(deployment=deployment_id).order_by("level").values_list(*fields, named=True)
+    )
+
+
+def _provision(deployment: Deployment, *, whole: bool = True) -> bool:
+    """Start placed allocations, level by level; the deployment can be Running only if all are placed (`whole`)."""
+    found = _by_level(deployment.pk)
     rows = deployment.allocations.defer("spec")
     if deployment.status == states.UPDATING:
         # Allocations that end during an update are dealt with when the deployment is Running again.

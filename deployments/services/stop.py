@@ -40,7 +40,7 @@ def overdue_stop(node: Node, now: datetime) -> int:
     A deployment with only tasks then counts as failed, because its tasks did not complete.
     """
     asked = 0
-    for row in _limited(now, node.pk):
+    for row in _limited(node.pk):
         limit_s = Ensemble.from_document(row.ensemble).max_runtime_s
         if row.running_at is None or not limit_s or now < row.running_at + timedelta(seconds=limit_s):
             continue
@@ -58,7 +58,7 @@ def _outlasting_stop(node: Node, now: datetime) -> int:
     deadline.
     """
     asked = 0
-    for row in _announced(now, node.pk):
+    for row in _announced(node.pk):
         limit_s = row.demand[LASTS]
         if now < max(row.running_at or now, row.deadline_at) + timedelta(seconds=limit_s):
             continue
@@ -69,7 +69,7 @@ def _outlasting_stop(node: Node, now: datetime) -> int:
 
 
 @Repeated
-def _limited(now: datetime, node_id: UUID) -> QuerySet[Deployment, Deployment]:
+def _limited(node_id: UUID) -> QuerySet[Deployment, Deployment]:
     rows = Deployment.objects.filter(
         in_phase(states.RUNNING), orchestrator=node_id, stop_wanted=False, ensemble__V1__max_runtime__gt=0
     )
@@ -77,7 +77,7 @@ def _limited(now: datetime, node_id: UUID) -> QuerySet[Deployment, Deployment]:
 
 
 @Repeated
-def _announced(now: datetime, node_id: UUID) -> QuerySet[Deployment, Deployment]:
+def _announced(node_id: UUID) -> QuerySet[Deployment, Deployment]:
     rows = Deployment.objects.filter(
         in_phase(states.RUNNING), orchestrator=node_id, stop_wanted=False, demand__lasts_s__gt=0
     )
@@ -85,7 +85,7 @@ def _announced(now: datetime, node_id: UUID) -> QuerySet[Deployment, Deployment]
 
 
 @Repeated
-def _limited_allocations(now: datetime, node_id: UUID) -> QuerySet[Allocation, tuple[Any, ...]]:
+def _limited_allocations(node_id: UUID) -> QuerySet[Allocation, tuple[Any, ...]]:
     rows = Allocation.objects.filter(
         node=node_id, status=Allocation.Status.RUNNING, stop_wanted=False, spec__max_runtime__gt=0
     )
@@ -95,7 +95,7 @@ def _limited_allocations(now: datetime, node_id: UUID) -> QuerySet[Allocation, t
 def overdue_allocations(node: Node, now: datetime) -> list[tuple[str, str, str]]:
     """Return the attempts on the node that have reached their `max_runtime`: executor, execution id and reason."""
     found = []
-    for executor, execution_id, limit_ns, started_at in _limited_allocations(now, node.pk):
+    for executor, execution_id, limit_ns, started_at in _limited_allocations(node.pk):
         limit_s = int(limit_ns) / 1e9
         if started_at is not None and now >= started_at + timedelta(seconds=limit_s):
             found.append((executor, execution_id, f"it has run for {limit_s:g} s, its max_runtime"))

@@ -7,8 +7,10 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
+from django.db.models import QuerySet
 from django.utils import timezone
 
+from capabilities.repeated import Repeated
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED, outcome_of
@@ -40,6 +42,13 @@ def record(
     DeploymentEvent.objects.create(
         deployment=deployment, allocation=allocation, kind=kind, text=text, actor=actor, data=data
     )
+
+
+@Repeated
+def notices_of(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:
+    """Return the data of the notices on a deployment's timeline, the oldest first."""
+    rows = DeploymentEvent.objects.filter(deployment=deployment_id, kind="notice")
+    return rows.order_by("pk").values_list("data", flat=True)
 
 
 def begun_at(deployment: Deployment) -> datetime:

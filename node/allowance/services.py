@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, Team
 from capabilities.people.services import identity_named, team_get
+from capabilities.repeated import Repeated
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
@@ -23,15 +25,28 @@ NAMED_MOST = 3
 
 def rows_for(node: Node, asker: Identity) -> QuerySet[Allowance]:
     """Return the allowances of a node that apply to `asker`: for another site, only those for everybody."""
-    theirs = ALL
-    if asker.kind == Identity.Kind.USER:
-        theirs = ALL | Q(person=asker) | Q(team__memberships__identity=asker)
-    return Allowance.objects.filter(theirs, node=node)
+    return _rows(node.pk, _person(asker))
+
+
+def _person(asker: Identity) -> int | None:
+    return asker.pk if asker.kind == Identity.Kind.USER else None
+
+
+def _rows(node_id: UUID, person_id: int | None) -> QuerySet[Allowance]:
+    theirs = (
+        ALL if person_id is None else ALL | Q(person=person_id) | Q(team__memberships__identity=person_id)
+    )
+    return Allowance.objects.filter(theirs, node=node_id)
+
+
+@Repeated
+def _texts(node_id: UUID, person_id: int | None) -> QuerySet[Allowance, str]:
+    return _rows(node_id, person_id).values_list("allowance", flat=True)
 
 
 def allowed_to(node: Node, asker: Identity) -> frozenset[str]:
     """Return the allowances of a node that apply to `asker`, as texts."""
-    return frozenset(rows_for(node, asker).values_list("allowance", flat=True))
+    return frozenset(_texts(node.pk, _person(asker)))
 
 
 def rows_shown(node: Node, asker: Identity, *, every: bool) -> QuerySet[Allowance]:

@@ -75,12 +75,12 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
 
 def images_held(node: Node) -> tuple[int, int]:
     """Return the bytes that the site's images hold on the node: those of images in use, and those of unused ones."""
-    found = {bool(busy): int(held or 0) for busy, held in _held.plain(timezone.now(), node.pk)}
+    found = dict(_held(node.pk))
     return found.get(True, 0), found.get(False, 0)
 
 
 @Repeated
-def _held(now: datetime, node_id: UUID) -> QuerySet[Image, tuple[bool, int]]:
+def _held(node_id: UUID) -> QuerySet[Image, tuple[bool, int]]:
     rows = Image.objects.filter(node=node_id, brought=True, state=State.HERE).order_by()
     return rows.values_list("busy").annotate(sum=Sum("counted_bytes"))
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, transaction
 from django.db.models import QuerySet
-from django.utils import timezone
 
 from capabilities.key import custody
 from capabilities.repeated import Repeated
@@ -86,7 +84,7 @@ def apply(config: LoggerConfig) -> None:
 
 
 @Repeated
-def _changed(now: datetime, node_id: UUID, seen: int) -> QuerySet[LoggerSettings, int]:
+def _changed(node_id: UUID, seen: int) -> QuerySet[LoggerSettings, int]:
     """Return the version of the node's settings if it is another one than `seen`."""
     rows = LoggerSettings.objects.filter(node=node_id).exclude(version=seen)
     return rows.values_list("version", flat=True)
@@ -114,7 +112,7 @@ class SettingsWatch(threading.Thread):
             if self._node is None:
                 self._node = local_node()
                 Writer.node = self._node.identity.did
-            if _changed(timezone.now(), self._node.pk, self.seen):
+            if _changed(self._node.pk, self.seen):
                 config, self.seen = present(self._node)
                 apply(config)
         except (DatabaseFault, Refusal) as error:

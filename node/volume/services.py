@@ -8,7 +8,6 @@ from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Q, QuerySet, Sum
-from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.people.models import Team
@@ -88,12 +87,11 @@ def charges_on(node: Node) -> dict[str, int]:
 
 def volumes_bytes(node: Node, owner: Identity | None = None) -> int:
     """Return the bytes in the node's volumes, or in those of `owner`, with which no running allocation is charged."""
-    found = _settled.plain(timezone.now(), node.pk, owner.pk if owner else None)
-    return sum(int(held or 0) for _, held in found)
+    return sum(held for _, held in _settled(node.pk, owner.pk if owner else None))
 
 
 @Repeated
-def _settled(now: datetime, node_id: UUID, owner_id: int | None) -> QuerySet[Volume, tuple[UUID, int]]:
+def _settled(node_id: UUID, owner_id: int | None) -> QuerySet[Volume, tuple[UUID, int]]:
     rows = Volume.objects.filter(node=node_id).order_by()
     if owner_id is not None:
         rows = rows.filter(owner=owner_id)

@@ -35,11 +35,12 @@ from deployments.allocation.services.lifecycle import (
     claim_end,
     ending_continues,
     let_go,
+    must_stop,
     renew,
-    with_all,
+    with_execution,
 )
 from deployments.allocation.services.recovery import noted_as_running_before
-from deployments.allocation.services.uptime import allocations_up, settling
+from deployments.allocation.services.uptime import allocations_up, executions_settling
 from deployments.ensemble.document import allocation_of, ensemble_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
 from deployments.models import Allocation, Deployment
@@ -154,7 +155,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
             # This question also proves that the start is alive: a provision script may be silent for minutes.
             last = now
             renew(allocation, lease_s=NUMBERS.step_lease_s)
-        return Allocation.objects.filter(pk=allocation.pk, stop_wanted=True).exists()
+        return bool(must_stop(allocation.pk))
 
     mounted = mounts(
         allocation.spec.get("volume", ()),
@@ -269,7 +270,7 @@ def allocation_start(allocation_id: str) -> None:
     if execution.state is not State.RUNNING or allocation.execution_id in ENDED_EARLY:
         ENDED_EARLY.discard(allocation.execution_id)
         collect(allocation.execution_id)
-    if Allocation.objects.filter(pk=allocation.pk, stop_wanted=True).exists():
+    if must_stop(allocation.pk):
         allocation_stop(allocation.pk)
 
 
@@ -339,9 +340,10 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
 def settle(deployment_id: str) -> None:
     """Note which of the deployment's allocations on this node are up: they still run after their settling time."""
     (node_id, _), now = local_ids(), timezone.now()
-    for execution_id in (
-        settling(node_id, now).filter(deployment=deployment_id).values_list("execution_id", flat=True)
-    ):
+    due = executions_settling(now, node_id, deployment_id)
+    if not due:
+        return  # the sweep and the timer both lead here
+    for execution_id in due:
         collect(execution_id)
     # A deployment that runs without trouble has no further step.
     well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="")
@@ -352,7 +354,7 @@ def settle(deployment_id: str) -> None:
 def collect(execution_id: str) -> None:
     """If the execution has ended, store its cause and its log, and remove it. Every event and sweep calls this."""
     ENDED_EARLY.add(execution_id)  # before the row is read, or a start that ends right now would miss it
-    allocation = with_all(Allocation.objects.filter(execution_id=execution_id)).first()
+    allocation = with_execution.first(execution_id)
     if allocation is not None and allocation.status == Allocation.Status.PENDING:
         return
     ENDED_EARLY.discard(execution_id)

@@ -133,8 +133,10 @@ class Runner:
         rows = {(row.allocation_id, row.attempt): row for row in checked_on(self._node_id)}
         self._watched = {key: one for key, one in self._watched.items() if key in rows}
         fresh = [key for key in rows if key not in self._watched]
+        if not fresh:
+            return
         names = [key[0] for key in fresh]
-        specs, covers = specs_of(names), covers_on(names) if names else {}
+        specs, covers = specs_of(names), covers_on(names)
         for key in fresh:
             if (document := specs.get(key[0])) and rows[key].executor in self._executors:
                 self._watched[key] = self._begin(rows[key], document, now)

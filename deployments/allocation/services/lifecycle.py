@@ -85,13 +85,30 @@ def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | 
     taken = free.filter(due_alone(now)).update(lease_until=lease)
     if not taken and row.exclude(restart_why="").exists():
         taken = free.filter(due(now)).update(lease_until=lease)
-    return with_all(row).get() if taken else None
+    return _with_id.first(allocation_id) if taken else None
 
 
 def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
     """Join the deployment, owner and node of each allocation, without their long documents, which few steps read."""
     joined = rows.select_related("deployment", "owner", "node__identity")
     return joined.defer(*under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
+
+
+@Repeated
+def _with_id(allocation_id: str) -> QuerySet[Allocation]:
+    return with_all(Allocation.objects.filter(pk=allocation_id))
+
+
+@Repeated
+def with_execution(execution_id: str) -> QuerySet[Allocation]:
+    """Return the allocation whose current attempt is this execution, with the rows that `with_all` joins."""
+    return with_all(Allocation.objects.filter(execution_id=execution_id))
+
+
+@Repeated
+def must_stop(allocation_id: str) -> QuerySet[Allocation, str]:
+    """Return the allocation's id if somebody has asked to stop it."""
+    return Allocation.objects.filter(pk=allocation_id, stop_wanted=True).values_list("pk", flat=True)
 
 
 def claim_end(allocation: Allocation, *, now: datetime, lease_s: float) -> bool:
@@ -119,7 +136,7 @@ def renew(allocation: Allocation, *, lease_s: float, progress: str = "") -> bool
         fields["progress"] = progress[:120]
     Allocation.objects.filter(pk=allocation.pk, status=Status.PENDING).update(**fields)
     announce(allocation.deployment, [allocation.node_id])
-    return not Allocation.objects.filter(pk=allocation.pk, stop_wanted=True).exists()
+    return not must_stop(allocation.pk)
 
 
 def ending_continues(allocation: Allocation, progress: str, *, lease_s: float) -> None:
@@ -130,10 +147,14 @@ def ending_continues(allocation: Allocation, progress: str, *, lease_s: float) -
     announce(allocation.deployment, [allocation.node_id])
 
 
-def _lock(allocation: Allocation) -> None:
+@Repeated
+def _lock(deployment_id: str) -> QuerySet[Deployment, str]:
     """Lock the deployment's row before the allocation's. `advance` uses this order, and another would deadlock."""
-    row = Deployment.objects.select_for_update(no_key=True).filter(pk=allocation.deployment_id)
-    row.values_list("pk", flat=True).first()
+    return (
+        Deployment.objects.select_for_update(no_key=True)
+        .filter(pk=deployment_id)
+        .values_list("pk", flat=True)
+    )
 
 
 def allocation_started(
@@ -156,7 +177,7 @@ def allocation_started(
         spec[IMAGE_CHECK] = dict(image_check)
     changes = {"spec": spec} if spec != allocation.spec else {}
     with transaction.atomic():
-        _lock(allocation)
+        _lock(allocation.deployment_id)
         changed = Allocation.objects.filter(
             pk=allocation.pk, status=Status.PENDING, attempt=allocation.attempt
         ).update(
@@ -201,7 +222,7 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
     status, cause, text = _verdict(allocation, ending)
     now = timezone.now()
     with transaction.atomic():
-        _lock(allocation)
+        _lock(allocation.deployment_id)
         changed = (
             Allocation.objects.filter(pk=allocation.pk, attempt=allocation.attempt)
             .exclude(status__in=states.ALLOCATION_TERMINAL)

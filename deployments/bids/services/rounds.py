@@ -133,13 +133,14 @@ def _lock(
             found[asked.name].append(line(reason, subject=asked.name, peer=node.name))
 
 
-def own_nodes() -> list[Node]:
+@Repeated
+def own_nodes() -> QuerySet[Node]:
     """Return this site's nodes, the host node first."""
-    return list(Node.objects.select_related("identity").order_by("created_at", "pk"))
+    return Node.objects.select_related("identity").order_by("created_at", "pk")
 
 
 @Repeated
-def _peers(now: datetime) -> QuerySet[Peer, Peer]:
+def _peers() -> QuerySet[Peer, Peer]:
     return Peer.objects.order_by("pk")
 
 
@@ -150,7 +151,7 @@ def sites_to_ask(
 
     `without` names sites to leave out, each with the reason.
     """
-    peers = _peers(timezone.now())
+    peers = _peers()
     if not peers:
         return [], {}
     now_ns = time.time_ns()

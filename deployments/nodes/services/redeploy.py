@@ -41,19 +41,19 @@ PARTLY = negotiation.Outcome(kind="partly")
 
 
 @Repeated
-def _updating(now: datetime) -> QuerySet[Deployment, str]:
+def _updating() -> QuerySet[Deployment, str]:
     return Deployment.objects.filter(status=states.UPDATING, site="").values_list("pk", flat=True)
 
 
 @Repeated
-def _begun(now: datetime) -> QuerySet[Share, int]:
+def _begun() -> QuerySet[Share, int]:
     return Share.objects.filter(state__in=BEGUN).values_list("pk", flat=True)[:1]
 
 
 def shares_watch(now: datetime) -> list[str]:
     """Mark the shares of silent sites as lost; return the deployments that have to react."""
-    waiting = _updating(now)
-    if not _begun(now):
+    waiting = _updating()
+    if not _begun():
         return waiting
     known = Share.objects.filter(lost_at=None)
     runs = in_phase(*RUNS, of="deployment__")

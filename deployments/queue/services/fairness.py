@@ -92,9 +92,7 @@ class Order:
 
 
 @Repeated
-def _waiting(
-    now: datetime, node_id: UUID
-) -> QuerySet[Deployment, tuple[str, int | None, int, str, datetime]]:
+def _waiting(node_id: UUID) -> QuerySet[Deployment, tuple[str, int | None, int, str, datetime]]:
     rows = Deployment.objects.filter(in_queue(), orchestrator_id=node_id).order_by("created_at", "pk")
     return rows.values_list("pk", "team_id", "owner_id", DEMAND, "created_at")[: NUMBERS.queue_max]
 
@@ -104,7 +102,7 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
 
     If all belong to one group, one query suffices.
     """
-    rows = _waiting(timezone.now(), node_id)
+    rows = _waiting(node_id)
     if also is not None and all(row[0] != also.pk for row in rows):
         rows.append((also.pk, also.team_id, also.owner_id, json.dumps(also.demand), also.created_at))
         rows.sort(key=lambda row: (row[4], row[0]))

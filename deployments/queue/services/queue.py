@@ -50,7 +50,7 @@ def waiting_for(node_id: UUID) -> QuerySet[Deployment]:
 
 
 @Repeated
-def first_waiting(now: datetime, node_id: UUID) -> QuerySet[Deployment, str]:
+def first_waiting(node_id: UUID) -> QuerySet[Deployment, str]:
     """Return the first deployment in the queue of a node, if there is one."""
     return waiting_for(node_id).values_list("pk", flat=True)[:1]
 
@@ -138,7 +138,7 @@ def ask_again_s(waited: timedelta) -> float:
 
 def ask_again(now: datetime) -> list[str]:
     """Return the queued deployments whose next bid request is due, in the order of their turns."""
-    due = {key for key, queued_at, asked in _queued(now) if ask_due(now, queued_at, asked)}
+    due = {key for key, queued_at, asked in _queued() if ask_due(now, queued_at, asked)}
     if not due or not (len(own_nodes()) > 1 or Peer.objects.exists()):
         return []
     nodes = Deployment.objects.filter(pk__in=due).order_by().values_list("orchestrator_id", flat=True)
@@ -146,7 +146,7 @@ def ask_again(now: datetime) -> list[str]:
 
 
 @Repeated
-def _queued(now: datetime) -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
+def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
     newest = (
         BidRequest.objects.filter(deployment=OuterRef("pk")).order_by("-created_at").values("created_at")[:1]
     )

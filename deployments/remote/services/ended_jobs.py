@@ -62,7 +62,7 @@ def jobs_of_ended_sites() -> QuerySet[Deployment]:
 
 
 @Repeated
-def _unfinished_jobs(now: datetime) -> QuerySet[Deployment, str]:
+def _unfinished_jobs() -> QuerySet[Deployment, str]:
     rows = Deployment.objects.exclude(site="").exclude(status__in=states.TERMINAL)
     return rows.values_list("pk", flat=True)[:1]
 
@@ -70,7 +70,7 @@ def _unfinished_jobs(now: datetime) -> QuerySet[Deployment, str]:
 def jobs_let_go(now: datetime) -> int:
     """End the jobs whose orchestrator is silent or has no agreement any more; return their number."""
     count = 0
-    if not _unfinished_jobs(now):
+    if not _unfinished_jobs():
         return count
     for deployment in jobs_of_ended_sites():
         job_end(deployment, f"this site has ended its agreement with {deployment.owner}", failed=True)

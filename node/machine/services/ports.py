@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
 from functools import cached_property, reduce
 from operator import or_
 from random import Random, SystemRandom
@@ -11,7 +10,6 @@ from uuid import UUID
 
 from django.db import IntegrityError, transaction
 from django.db.models import Q, QuerySet
-from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.repeated import Repeated
@@ -44,7 +42,7 @@ def lowest_port() -> int:
 
 
 @Repeated
-def _reserved(now: datetime, node_id: UUID) -> QuerySet[PortReservation, tuple[int, str]]:
+def _reserved(node_id: UUID) -> QuerySet[PortReservation, tuple[int, str]]:
     return PortReservation.objects.filter(node=node_id).values_list("port", "allocation_id")
 
 
@@ -130,7 +128,7 @@ class PortAllocator:
         return self._held()
 
     def _held(self) -> dict[int, str]:
-        return {int(port): str(holder) for port, holder in _reserved.plain(timezone.now(), self.node.pk)}
+        return dict(_reserved(self.node.pk))
 
     def busy(self, port: int) -> bool:
         """Say whether a site on this machine needs the port, or another program listens on it. For another machine this
