@@ -26,7 +26,7 @@ STAND_INS: dict[type, Callable[[int], Any]] = {
     int: lambda number: 2_000_000_000 + number,
     UUID: lambda number: UUID(int=1 + number),
     # No two are the same distance apart, and rounding changes each.
-    datetime: lambda number: datetime(1971, 1, 1, tzinfo=UTC) + timedelta(days=1.234567) * (1 + number) ** 2,
+    datetime: lambda number: datetime(1971, 1, 1, tzinfo=UTC) + timedelta(days=1.414213) * (1 + number) ** 2,
 }
 # Makes a parameter of the SQL from the arguments of a call.
 Parameter = Callable[[Sequence[Any]], Any]
