@@ -19,7 +19,7 @@ from deployments.allocation.services.control import allocation_start_ask
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
-from deployments.price.services import demand_agreement
+from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
 from deployments.remote.services.shares import shares_ask_end
 from deployments.rules import states
@@ -300,6 +300,7 @@ def deployment_started(
     rows = [allocation_of(deployment, name) for name in request.allocation_names]
     by = {"actor": call.invoker.did, "name": call.invoker.name}
     if deployment.status in states.TERMINAL:
+        demand_agreement_again(call.invoker, deployment, agreed=request.agreed)
         keys = [row.pk for row in rows]
         started = deployment_start(deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, **by)
         return messages.DeploymentStartResponse(id=deployment.pk, started=started)

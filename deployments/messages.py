@@ -256,6 +256,7 @@ class DeploymentStartRequest(Message):
     deadline_s: float | None = Field(
         None, alias="DeadlineSeconds", gt=0, description="An ended deployment must be Running by then."
     )
+    agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 
 
 class DeploymentStartResponse(Message):

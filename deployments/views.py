@@ -131,10 +131,15 @@ def deployment_shutdown(request: HttpRequest, pk: str) -> HttpResponse:
 @require_POST
 @login_required
 def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
-    """Start an ended deployment again."""
+    """Start an ended deployment again, or ask first because of its price."""
     deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
-    with refusals_told(request):
-        answer = invoke(request, START, {"ID": deployment.pk})
+    try:
+        answer = invoke(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
+    except Refusal as refusal:
+        if refusal.code == ABOVE_LIMIT:
+            return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})
+        messages.error(request, refusal.told)
+    else:
         messages.info(request, f"{', '.join(answer['Started'])} of {deployment.name} starts again.")
     return redirect("deployment", pk=pk)
 

@@ -20,6 +20,7 @@ from node.models import Node
 from node.selectors import host_node
 
 NOT_PLACED = "no machine has room now, so nobody knows the price yet"
+AGREE = 'send "Agreed": true to deploy it all the same'
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +60,12 @@ def limit_set(identity: Identity, value: Mapping[str, str]) -> Money | None:
 def question_of(owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given) -> Question:
     """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time."""
     limit = limit_of(owner)
-    if limit is None:
-        return Question()
+    return Question() if limit is None else _question(limit, owner, node, ensemble)
+
+
+def _question(
+    limit: Money, owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given
+) -> Question:
     made = plan(owner=owner, node=node, ensemble=ensemble, usage=usage_of(node))
     why = ""
     if made.price.above(limit):
@@ -78,8 +83,22 @@ def demand_agreement(
     People without a limit are never refused, so their programs need not know the member `Agreed`.
     """
     if not agreed and (why := question_of(owner, node, ensemble).why):
-        hint = 'send "Agreed": true to deploy it all the same'
-        raise Refusal(ABOVE_LIMIT, why, status=409, hint=hint)
+        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
+
+
+def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed: bool) -> None:
+    """Raise Refusal if an ended deployment costs more than the limit of the person who starts it again.
+
+    Its last price counts beside today's plan, because allocations return to their nodes even if others are cheaper.
+    """
+    limit = None if agreed else limit_of(starter)
+    if limit is None:
+        return
+    why = _question(limit, deployment.owner, deployment.orchestrator, deployment.ensemble).why
+    if not why and (last := total_of(deployment)).above(limit):
+        why = f"it cost {last.words} the last time; your limit is {limit.words} an hour"
+    if why:
+        raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
 
 
 def price_here(owner: Identity, ensemble: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
@@ -139,14 +140,15 @@ def stop(session: Session, deployment: str, allocation: str, wait: bool, timeout
 @click.argument("allocations", nargs=-1)
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
 @_timeout
+@agreed
 def start(
-    session: Session, deployment: str, allocations: tuple[str, ...], wait: bool, timeout: float
+    session: Session, deployment: str, allocations: tuple[str, ...], wait: bool, timeout: float, yes: bool
 ) -> None:
     """Invoke /dms/node/deployment/start."""
     if not deployment:
         raise click.UsageError(f"name the deployment to start; {DMS} up starts the site")
     payload = {"ID": deployment, "AllocationNames": list(allocations)}
-    answer = session.call("/dms/node/deployment/start", payload)
+    answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
     names = ", ".join(answer["Started"])
     if not wait:
         session.show(

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.lifecycle import Ending, allocation_ended
 from deployments.models import Bid, Deployment, PriceLimit
 from deployments.services.advance import deployment_advance
 from node.actors.invocation import invoke
@@ -64,6 +65,25 @@ def test_the_form_asks_above_the_limit(people):
     assert PriceLimit.objects.get().amount == "0.04"
     browser.post("/account/price/", {"limit": ""})
     assert not PriceLimit.objects.exists()
+
+
+@pytest.mark.parametrize(("price", "said"), [(LAB, f"it costs {SUM}"), ({}, f"it cost {SUM} the last time")])
+def test_whoever_starts_it_again_is_asked_too(people, price, said):
+    people.node.refresh_from_db()
+    deployment = submit(people.node, people.identity("bob"), TREE)
+    deployment_advance(deployment.pk)
+    browser, page = people.client("bob"), f"/deployments/{deployment.pk}"
+    browser.post(f"{page}/shutdown/")
+    deployment_advance(deployment.pk)
+    for row in deployment.allocations.all():
+        allocation_ended(row, Ending("stopped"))
+    assert deployment_advance(deployment.pk) == "Completed"
+    Node.objects.update(price=price)
+    browser.post("/account/price/", {"limit": "0.03 EUR"})
+    assert f"Not started yet: {said}; your limit" in browser.post(f"{page}/start/").content.decode()
+    assert Deployment.objects.get().status == "Completed"
+    assert browser.post(f"{page}/start/", {"agreed": "1"}).status_code == 302
+    assert Deployment.objects.get().status == "Provisioning"
 
 
 def test_whoever_waits_in_the_queue_is_asked_too(people):
