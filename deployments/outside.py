@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -159,8 +159,8 @@ class FileStore(Protocol):
     def missing(self, digests: Iterable[str]) -> list[str]:
         """Return those parts that are not here."""
 
-    def add(self, data: bytes) -> str:
-        """Store a part and return its digest."""
+    def add_all(self, parts: Sequence[bytes]) -> list[str]:
+        """Store parts and return their digests."""
 
     def read(self, digest: str) -> bytes:
         """Return a part."""

@@ -1,1 +1,1 @@
-"""Files and folders that travel with an ensemble, in parts that are named by their SHA-256."""
+"""Files and folders that travel with an ensemble, in parts that are named by their BLAKE3 hash."""

@@ -49,8 +49,7 @@ def files_missing(call: Call, request: PartNames) -> MissingParts:
 def files_add(call: Call, request: AddParts) -> Stored:
     """Store parts of the caller's files."""
     demand_room()
-    store = store_of(call.invoker)
-    return Stored(parts=[store.add(data) for data in request.content()])
+    return Stored(parts=store_of(call.invoker).add_all(request.content()))
 
 
 @behavior("/dms/node/deployment/files/complete", request=BundleRequest, response=BundleResponse)

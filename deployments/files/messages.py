@@ -18,7 +18,7 @@ Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
 
 
 class PartNames(Message):
-    """Parts of files, by their SHA-256."""
+    """Parts of files, by their BLAKE3 hashes."""
 
     parts: list[Digest] = Field(alias="Parts", max_length=ASKED_MAX)
 

@@ -27,6 +27,7 @@ from rest_framework.request import Request
 from capabilities.caller import address_of, identity_of, source_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.bundle import ASKED_MAX
 from deployments.files.rules.entries import PART_BYTES
 from deployments.files.services import store_of
 from deployments.outside import FileStore
@@ -39,8 +40,9 @@ from node.actors.invocation import invoke
 ADD = "/dms/node/deployment/files/add"
 PATH = f"/api/v1{ADD}"
 KIND = b"application/octet-stream"
-# Parts of one request that are stored at the same time.
-AT_ONCE = 2
+THREADS = 8
+# So much of a request goes to a thread at once. To wake one for each part costs as much as storing the part.
+BATCH_BYTES = 8 * PART_BYTES
 
 
 class Uploads:
@@ -48,7 +50,7 @@ class Uploads:
 
     def __init__(self, application: Application) -> None:
         self._application = application
-        self._threads = ThreadPoolExecutor(4 * AT_ONCE, "uploads")
+        self._threads = ThreadPoolExecutor(THREADS, "uploads")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Store the parts of a body, and answer with their names."""
@@ -71,12 +73,8 @@ class Uploads:
         try:
             store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
-            stored: deque[asyncio.Future[str]] = deque()
-            async for part in parts(heard):
-                if len(stored) >= AT_ONCE:
-                    names.append(await stored.popleft())
-                stored.append(loop.run_in_executor(self._threads, store.add, part))
-            names += [await one for one in stored]
+            async for batch in _batches(parts(heard)):
+                names += await loop.run_in_executor(self._threads, store.add_all, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.of(error)
             with suppress(BodyRefused):
@@ -118,6 +116,17 @@ async def parts(receive: Receive) -> AsyncIterator[bytes]:
             have, size = have - size, -1
     if have or size >= 0:
         raise Refusal("invalid_request", "the body ends in the middle of a part")
+
+
+async def _batches(found: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
+    batch, size = list[bytes](), 0
+    async for part in found:
+        batch.append(part)
+        size += len(part)
+        if size >= BATCH_BYTES or len(batch) >= ASKED_MAX:
+            yield batch
+            batch, size = [], 0
+    yield batch
 
 
 def _taken(held: deque[memoryview], size: int) -> bytes:

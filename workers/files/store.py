@@ -1,4 +1,4 @@
-"""The parts of one owner's travelling files on this machine, named by their SHA-256.
+"""The parts of one owner's travelling files on this machine, named by their BLAKE3 hashes.
 
     DMS_HOME/work/volumes/<hash of the owner's DID>/.files/
         parts/ab/ab12..          a part
@@ -18,10 +18,10 @@ import mmap
 import os
 import posixpath
 import shutil
-import tempfile
 import time
+import uuid
 from bisect import bisect_left
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
@@ -87,16 +87,24 @@ class Store:
         digest = digest_of(data)
         if wanted is not None and digest not in wanted:
             return ""
-        place = self._part(digest)
-        if len(data) > PART_BYTES:
-            raise Refusal("part_too_large", f"a part has at most {PART_BYTES} bytes, not {len(data)}")
-        if place.exists():
-            return digest
-        self._count(len(data))
-        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with written(place) as file:
-            _write(file, data)
+        self._keep({digest: data})
         return digest
+
+    def add_all(self, parts: Sequence[bytes]) -> list[str]:
+        """Store parts and return their digests. If the owner has no room for all, none is stored."""
+        digests = [digest_of(data) for data in parts]
+        self._keep(dict(zip(digests, parts, strict=True)))
+        return digests
+
+    def _keep(self, parts: Mapping[str, bytes]) -> None:
+        if (size := max(map(len, parts.values()), default=0)) > PART_BYTES:
+            raise Refusal("part_too_large", f"a part has at most {PART_BYTES} bytes, not {size}")
+        new = {place: data for digest, data in parts.items() if not (place := self._part(digest)).exists()}
+        if new:
+            self._count(sum(map(len, new.values())))
+        for place, data in new.items():
+            with written(place) as file:
+                _write(file, data)
 
     def read(self, digest: str) -> bytes:
         """Return a part; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
@@ -133,9 +141,7 @@ class Store:
             if status.st_size != size:
                 self._part(part).unlink(missing_ok=True)
                 raise Absent(part)
-        place = self.place(digest)
-        place.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with written(place / INDEX) as file:
+        with written(self.place(digest) / INDEX) as file:
             _write(file, b"".join(sorted(names)))
         return bundle
 
@@ -177,9 +183,7 @@ class Store:
 
     def begin(self, volume: str, digest: str) -> None:
         """Note that a volume has the files of this bundle, as far as the workload does not change them."""
-        place = self.root / "begun" / volume
-        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with written(place) as file:
+        with written(self.root / "begun" / volume) as file:
             _write(file, digest.encode() + b"\n")
             for part in self.bundle(digest).list:
                 _write(file, self.read(part))
@@ -258,7 +262,7 @@ class Store:
             return []
 
     def _part(self, digest: str) -> Path:
-        return self.root / "parts" / _named(digest)[:2] / digest
+        return self.root.joinpath("parts", _named(digest)[:2], digest)
 
     def _count(self, size: int, *, anew: bool = False) -> None:
         """Add to the size of all parts. Raise Refusal if the owner may not store more."""
@@ -305,13 +309,18 @@ def _lists(index: Index, part: str) -> bool:
 
 @contextmanager
 def written(place: Path) -> Iterator[int]:
-    """Give a new file that takes its place when it is complete."""
-    file, name = tempfile.mkstemp(dir=place.parent, prefix=".new-")
+    """Give a new file that takes its place when it is complete. A missing folder is made."""
+    new, flags = place.with_name(f".new-{uuid.uuid4().hex}"), os.O_RDWR | os.O_CREAT | os.O_EXCL
+    try:
+        file = os.open(new, flags, 0o600)
+    except FileNotFoundError:
+        place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file = os.open(new, flags, 0o600)
     try:
         yield file
-        Path(name).replace(place)
+        new.replace(place)
     except BaseException:
-        Path(name).unlink()
+        new.unlink()
         raise
     finally:
         os.close(file)
@@ -325,7 +334,7 @@ def _write(file: int, data: bytes) -> None:
 
 def _named(digest: str) -> str:
     if not is_digest(digest):
-        raise Refusal("invalid_request", f"{digest[:80]!r} is no SHA-256", hint="64 hex digits in lower case")
+        raise Refusal("invalid_request", f"{digest[:80]!r} is no digest", hint="64 hex digits in lower case")
     return digest
 
 

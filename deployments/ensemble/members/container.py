@@ -242,7 +242,7 @@ def read_download(one: Fields, key: str, url: str) -> dict[str, Any]:
 
 def _bundle(one: Fields, digest: str) -> dict[str, Any]:
     if not is_digest(digest):
-        one.error(BUNDLE, f"{digest[:80]!r} is no SHA-256", "deploy a compose file with the folder beside it")
+        one.error(BUNDLE, f"{digest[:80]!r} is no digest", "deploy a compose file with the folder beside it")
     _exclude(one, BUNDLE, "content", "base64", "mode", URL)
     return {BUNDLE: digest} | ({"read_only": False} if one.boolean("read_only") is False else {})
 

@@ -1,6 +1,6 @@
 """A bundle: one file or folder that travels. Its digest names all of its content.
 
-The digest is the SHA-256 of a small document, which lists the parts of the list of entries:
+The digest is the BLAKE3 hash of a small document, which lists the parts of the list of entries:
 
     {"V1": {"type": "folder", "entries": 3, "bytes": 5, "list": ["a1b2.."]}}
 
@@ -10,11 +10,12 @@ no step needs the whole list in memory.
 
 from __future__ import annotations
 
-import hashlib
 import json
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
+
+from blake3 import blake3
 
 from deployments.files.rules.entries import (
     FILE,
@@ -48,7 +49,7 @@ class Bundle:
     list: tuple[str, ...]
 
     def document(self) -> bytes:
-        """Return its bytes, whose SHA-256 is the digest of the bundle."""
+        """Return its bytes, whose hash is the digest of the bundle."""
         body = {"type": self.type, "entries": self.entries, "bytes": self.size, "list": self.list}
         return json.dumps({"V1": body}, separators=(",", ":")).encode()
 
@@ -84,8 +85,11 @@ class Bundle:
 
 
 def digest_of(data: bytes) -> str:
-    """Return the name of a part."""
-    return hashlib.sha256(data).hexdigest()
+    """Return the name of a part.
+
+    Both ends of an upload hash every byte. SHA-256 is slower than the disk on processors without instructions for it.
+    """
+    return blake3(data).hexdigest()
 
 
 def pieces(chunks: Iterable[bytes]) -> Iterator[bytes]:

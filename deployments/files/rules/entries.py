@@ -41,7 +41,7 @@ class Unfit(Refusal):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A file, folder or link. `parts` has the SHA-256 of each part of a file, `to` the target of a link.
+    """A file, folder or link. `parts` has the digest of each part of a file, `to` the target of a link.
 
     `within`: the shared part that holds a small file, and where it begins. It says nothing about the file itself.
     """
@@ -181,7 +181,7 @@ def changes(before: Iterable[Entry], now: Iterable[Entry]) -> Iterator[tuple[Ent
 
 
 def is_digest(text: object) -> bool:
-    """Say whether `text` is a SHA-256 in lower-case hex."""
+    """Say whether `text` is a digest: 64 hex digits in lower case."""
     return isinstance(text, str) and DIGEST.fullmatch(text) is not None
 
 

@@ -18,7 +18,7 @@ from dmsweb.cli.files.ignore import Ignored
 from dmsweb.cli.files.scan import Scanned, scan
 
 FILES = "/dms/node/deployment/files"
-AT_ONCE = 2
+AT_ONCE = 3
 # The parts of one request. As much waits in memory for each request, and for as many that follow.
 GROUP_BYTES = 16 * MIB
 # So many groups at most are sent in vain when the site has them after all.
@@ -46,8 +46,10 @@ def upload(
     for text in found.left_out:
         session.output.log(f"{name}: left out: {text}")
     if sender.sent > MIB:
-        total = found.bundle.size
-        session.output.log(f"uploaded {name}: {sender.sent / MIB:.1f} of {total / MIB:.1f} MiB were new")
+        total = found.bundle.size  # without the list of entries, which is sent, too
+        session.output.log(
+            f"uploaded {name}: {min(sender.sent, total) / MIB:.1f} of {total / MIB:.1f} MiB were new"
+        )
     return found
 
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import posixpath
 from dataclasses import replace
 
 import pytest
+from blake3 import blake3
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
@@ -115,7 +115,7 @@ def test_a_bundle_is_read_part_by_part_and_must_match() -> None:
     parts = {digest_of(part): part for part in pieces(entry.line() for entry in entries)}
     assert len(parts) > 1 and max(map(len, parts.values())) == PART_BYTES
     bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), tuple(parts))
-    assert bundle.digest == hashlib.sha256(bundle.document()).hexdigest()
+    assert bundle.digest == blake3(bundle.document()).hexdigest()
     again = Bundle.parse(bundle.document())
     room = {"most": 5_000, "most_bytes": 1 << 40}
     assert list(again.read(parts.__getitem__, **room)) == entries

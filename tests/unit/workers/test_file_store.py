@@ -177,3 +177,15 @@ def test_an_owner_has_a_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     store.add(b"123456")
     with pytest.raises(Refusal, match="more than 10"):
         store.add(b"654321")
+
+
+def test_parts_that_come_together_count_once_and_as_a_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
+    store = Store(tmp_path / "store")
+    parts = [b"1234", b"567", b"1234"]
+    assert [store.read(digest) for digest in store.add_all(parts)] == parts
+    with pytest.raises(Refusal, match="have 7 bytes"):
+        store.add_all([b"1234", b"ab", b"cd"])
+    assert store.read(store.add_all([b"567", b"abc"])[1]) == b"abc"
