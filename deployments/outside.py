@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from deployments.files.rules.bundle import Bundle
 from deployments.files.rules.entries import Entry
 from deployments.files.rules.repository import Repository
 from deployments.logs.rules.cursor import Cursor
@@ -16,6 +15,7 @@ from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import Piece
 
 if TYPE_CHECKING:
+    from deployments.files.rules.bundle import Bundle
     from deployments.models import Allocation
 
 
