@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -79,6 +81,25 @@ def test_a_view_of_what_goes_on_for_ever_skips_and_says_so(
     finally:
         log.over.set()
         log.thread.join()
+
+
+def test_a_reader_that_comes_as_the_log_is_made_gets_its_times(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tail, usual = logs.Tail(tmp_path / "stdout.log", 1), os.open
+
+    def watched(path: str, flags: int, *more: int) -> int:
+        handle = usual(path, flags, *more)
+        if flags & os.O_CREAT:
+            tail.to_end()
+        return handle
+
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "open", watched)
+        log = Log(str(tail.path), 1 << 20)
+    with closing(log), closing(tail):
+        log.write(b"first\n", 5_000_000_000)
+        assert list(tail.more()) == [(5_000_000_000, 1, b"first\n")]
 
 
 @pytest.mark.parametrize("tail", [None, 7])

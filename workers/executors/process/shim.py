@@ -147,13 +147,13 @@ class Log:
 
     def _open(self) -> None:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC
-        self.file = os.open(self.path, flags, 0o600)
+        # The marks come first: a reader that finds the log looks for them only once.
         self.marks = os.open(times_of(self.path), flags, 0o600)
+        marked = os.fstat(self.marks).st_size or os.write(self.marks, pair(self.before, 0))
+        self.file = os.open(self.path, flags, 0o600)
         self.size = os.fstat(self.file).st_size
-        self.spent = self.size + os.fstat(self.marks).st_size
+        self.spent = self.size + marked
         self.marked_ns = 0
-        if self.spent == self.size:
-            self.spent += os.write(self.marks, pair(self.before, 0))
 
     def write(self, chunk: bytes, at_ns: int, switched: bool = False) -> None:
         """Append a chunk. If the disk is full the chunk is lost, because the workload must not be blocked."""
