@@ -62,15 +62,14 @@ def usage_list(call: Call, request: UsageListRequest) -> UsageListResponse:
     """List who uses and holds which resources, at the moment or over a time."""
     node = node_named(request.node) if request.node else None
     lines = usage_of(call.invoker, request.by, request.period, call.now, node=node)
-    now = request.period is Period.NOW
     return UsageListResponse(
-        lines=[_line(line, now=now) for line in lines[request.offset : request.offset + request.limit]],
+        lines=[_line(line) for line in lines[request.offset : request.offset + request.limit]],
         total=len(lines),
-        sum=UsageFigures(**sum((line.amounts for line in lines), Amounts()).figures(now=now)),
+        sum=UsageFigures(**sum((line.amounts for line in lines), Amounts()).figures()),
     )
 
 
-def _line(line: Line, *, now: bool) -> UsageLine:
+def _line(line: Line) -> UsageLine:
     return UsageLine(
-        id=line.id, name=line.name, owner=line.owner, exists=line.exists, **line.amounts.figures(now=now)
+        id=line.id, name=line.name, owner=line.owner, exists=line.exists, **line.amounts.figures()
     )

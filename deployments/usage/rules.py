@@ -55,9 +55,9 @@ class Amounts:
     def __add__(self, other: Amounts) -> Amounts:
         return Amounts(*(getattr(self, name) + getattr(other, name) for name in AMOUNTS))
 
-    def figures(self, *, now: bool) -> dict[str, float]:
-        """Return cores, GiB and GPUs, each times the hours; with `now`, these are the amounts of one second."""
-        seconds = 1 if now else 3_600
+    def figures(self) -> dict[str, float]:
+        """Return cores, GiB and GPUs, each times the hours."""
+        seconds = HOUR.total_seconds()
         return {
             "cores": self.cpu_ms / 1_000 / seconds,
             "cores_held": self.cpu_held_ms / 1_000 / seconds,

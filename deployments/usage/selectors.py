@@ -17,7 +17,7 @@ from deployments.allocation.selectors import current
 from deployments.models import DOCUMENTS, Allocation
 from deployments.selectors import allocations_visible_to, visible_to
 from deployments.usage.models import UsageHour
-from deployments.usage.rules import AMOUNTS, LENGTHS, Amounts, By, Measured, Period, amounts, hour_of
+from deployments.usage.rules import AMOUNTS, HOUR, LENGTHS, Amounts, By, Measured, Period, amounts, hour_of
 from deployments.usage.services import usage_uncounted
 from node.machine.rules.resources import Resources
 from node.models import Node
@@ -124,13 +124,14 @@ def _running(identity: Identity, node: Node | None) -> QuerySet[Allocation]:
 
 
 def _now(identity: Identity, now: datetime, node: Node | None) -> Iterable[UsageHour]:
-    """Return what runs at the moment, as if it had run for a second."""
+    """Return what runs at the moment, as if it had run for an hour. A shorter time would round it to whole MiB."""
+    seconds = HOUR.total_seconds()
     running = list(_running(identity, node))
     figures = current(running, now)
     for allocation in running:
         figure = figures[allocation.pk]
         used = Measured(
-            cpu_ns=round((figure["cpu_percent"] or 0.0) * 1e7),
+            cpu_ns=round((figure["cpu_percent"] or 0.0) * 1e7 * seconds),
             ram_bytes=figure["ram_used_bytes"] or 0,
             disk_bytes=figure["disk_used_bytes"] or 0,
         )
@@ -141,5 +142,5 @@ def _now(identity: Identity, now: datetime, node: Node | None) -> Iterable[Usage
             node_id=allocation.node_id,
             owner_id=allocation.owner_id,
             team_id=allocation.deployment.team_id,
-            **asdict(amounts(1.0, Resources.parse(allocation.spec.get("granted") or {}), used)),
+            **asdict(amounts(seconds, Resources.parse(allocation.spec.get("granted") or {}), used)),
         )

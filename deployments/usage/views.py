@@ -75,7 +75,7 @@ def usage(request: HttpRequest) -> HttpResponse:
     now = period is Period.NOW
     lines = usage_of(identity, by, period, timezone.now(), node=node)
     rows: list[dict[str, Any]] = [
-        {"line": line, "name": line.name.lower(), **line.amounts.figures(now=now)} for line in lines
+        {"line": line, "name": line.name.lower(), **line.amounts.figures()} for line in lines
     ]
     sort = request.GET.get("sort", "")
     if (column := sort.removeprefix("-")) in {"name", *FIGURES}:
@@ -88,7 +88,7 @@ def usage(request: HttpRequest) -> HttpResponse:
     context = {
         "page": page,
         "rows": [(row["line"], _cells(row, now=now)) for row in page],
-        "sum": _cells(sum((line.amounts for line in lines), Amounts()).figures(now=now), now=now),
+        "sum": _cells(sum((line.amounts for line in lines), Amounts()).figures(), now=now),
         "columns": [("name", GROUPS[by]), *FIGURES.items()],
         "listing": {"sort": sort},
         "period": period,

@@ -60,7 +60,7 @@ def test_hours_are_counted_once_and_the_rest_when_somebody_asks(site: Site) -> N
         ]
         (line,) = usage_of(site.alice, By.PERSON, Period.DAY, now)
         assert cpu_s([line]) == [89 * 60]
-        assert line.amounts.figures(now=False)["memory"] == pytest.approx(1.5)
+        assert line.amounts.figures()["memory"] == pytest.approx(1.5)
     assert usage_of(site.alice, By.PERSON, Period.DAY, now + timedelta(days=3)) == []
 
 
