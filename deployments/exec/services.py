@@ -25,6 +25,8 @@ from deployments.outside import Command
 from deployments.services.timeline import announce, record
 from node.models import Volume
 
+# The reason of the audit entry about the end of a session begins so.
+ENDED = "ended: "
 EXEC = "/dms/node/allocation/exec"
 
 
@@ -170,7 +172,7 @@ def exec_end(
             actor=session.owner.did,
             path=EXEC,
             outcome=AuditEntry.Outcome.ALLOWED if exit_code is not None else AuditEntry.Outcome.FAILED,
-            reason=f"ended: {ending(exit_code, reason, duration_s)}",
+            reason=f"{ENDED}{ending(exit_code, reason, duration_s)}",
             source=session.source,
             remote_addr=session.remote_addr,
             request={

@@ -20,9 +20,10 @@ from capabilities.caller import identity_of
 from capabilities.models import AuditEntry, AuditSeal, Identity
 from capabilities.selectors import audit_visible_to
 from capabilities.services import is_root
+from deployments.exec.services import ENDED, EXEC
 from deployments.models import Deployment
 from deployments.pages.listing import SEARCH_MAX
-from dmsweb.pages.sentences import Part, sentence
+from dmsweb.pages.sentences import Find, Part, sentence, session_sentence
 from node.models import Node, Peer
 
 Address = Callable[..., str]
@@ -81,14 +82,18 @@ def told(entries: Iterable[AuditEntry], address: Address = reverse) -> list[list
     # Collect all names first, so that one query for each kind of thing is enough.
     listed = [(entry, _request(entry)) for entry in entries]
     for entry, request in listed:
-        sentence(entry.path, request, entry.outcome, note)
+        _sentence(entry, request, note)
     found = _names_then(entry for entry, _ in listed) | _pages(wanted, address)
     return [
-        sentence(
-            entry.path, request, entry.outcome, lambda kind, value: found.get((kind, value), Part(value))
-        )
+        _sentence(entry, request, lambda kind, value: found.get((kind, value), Part(value)))
         for entry, request in listed
     ]
+
+
+def _sentence(entry: AuditEntry, request: dict[str, Any], find: Find) -> list[Part]:
+    if entry.path == EXEC and entry.reason.startswith(ENDED):
+        return session_sentence(request, find)
+    return sentence(entry.path, request, entry.outcome, find)
 
 
 def _request(entry: AuditEntry) -> dict[str, Any]:

@@ -172,6 +172,7 @@ PAST: Final = {
     "withdraw": "withdrew",
 }
 OTHER: Final = "call {path}"
+SESSION: Final = "worked in [the volume {Volume}|{AllocationName} of {EnsembleID:deployment}][: {Command}]"
 _OPTION: Final = re.compile(r"\[([^\[\]|]*)(?:\|([^\[\]]*))?\]")
 _MEMBER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
 
@@ -198,6 +199,13 @@ def sentence(path: str, request: Mapping[str, Any], outcome: str, find: Find) ->
     verb, _, rest = chosen.partition(" ")
     begin = past(verb) if outcome == "allowed" else f"tried to {verb}"
     return [Part(f"{begin} "), *_parts(rest, values, find)]
+
+
+def session_sentence(request: Mapping[str, Any], find: Find) -> list[Part]:
+    """Return where somebody worked in a terminal or on files, from the entry about the end of that session."""
+    deployment, _, allocation = str(request.get("Allocation", "")).partition("_")
+    values = {**request, "EnsembleID": deployment, "AllocationName": allocation}
+    return list(_parts(_OPTION.sub(lambda found: _chosen(found, values), SESSION), values, find))
 
 
 def phrase_of(path: str) -> Phrase:

@@ -29,6 +29,7 @@ from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import password_set, user_switch
 from dmsweb.accounts.token.services import token_create
 from dmsweb.asgi import application
+from dmsweb.pages.audit import told
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
 from tests.support.services import wait_for
@@ -267,6 +268,12 @@ async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, s
         assert asked.request["Command"][:2] == ["sh", "-c"]
         assert (ended.actor, ended.outcome, ended.source) == (people.identity("bob").did, "allowed", "cli")
         assert ended.reason.startswith("ended: exit code 3 after ")
+        (said,) = told([ended])
+        where = f"here.hello of {session.allocation.deployment.name}"
+        assert "".join(part.text for part in said).startswith(f"worked in {where}: sh")
+        assert [part.url for part in said if part.url] == [
+            f"/deployments/{session.allocation.deployment_id}/"
+        ]
         # In full: a line break hides nothing.
         assert ended.request["Command"] == "sh -c 'echo '\"'\"'a\\nb'\"'\"''"
         assert (ended.request["BytesIn"], ended.request["BytesOut"], ended.request["ExitCode"]) == (4, 7, 3)
