@@ -18,6 +18,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.anchor.contexts import context_names
 from capabilities.anchor.selectors import AnchorRow, anchored, delegable_anchor
+from capabilities.audit.selectors import names_of
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
@@ -29,6 +30,7 @@ from deployments.pages.listing import SEARCH_MAX
 from dmsweb.pages.rules import marks
 from node.actors import invocation
 from node.actors.registry import REGISTRY
+from node.models import Invitation
 from node.pages.panel import within
 from node.pages.requests import invoke
 
@@ -137,7 +139,8 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
     dids.add(_did(context["asked"]["on"]))
     if lists["context_name"]:
         dids.add(lists["context_did"])
-    context["names"] = dict(Identity.objects.filter(did__in=dids).values_list("did", "name"))
+    invitations = Invitation.objects.filter(did__in=dids).values_list("did", flat=True)
+    context["names"] = names_of(dids) | dict.fromkeys(invitations, "an invitation")
     return render(request, "capabilities/page.html", context)
 
 
