@@ -1,0 +1,162 @@
+"""A lab of ten people with forty deployments on three machines: the page of usage is right, and all pages still fit."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from typing import Any
+
+import docker
+import httpx
+import pytest
+from playwright.sync_api import expect
+
+from tests.e2e.browser import chromium, log_in, visitor
+from tests.e2e.working import IMAGE, leave_nothing, onboard_when_free
+from tests.support.require import require
+from tests.support.services import wait_for
+from tests.support.site import Site
+from tests.support.workers import Machines, machines
+
+PEOPLE = [f"student{number}" for number in range(10)]
+WORK = ("notebook", "database", "training-with-a-long-and-telling-name", "web")
+TEAMS = ("lab/vision", "lab/speech")
+# The first person alone fills the machine `gpu`, beside one small deployment of the second.
+ON_GPU = {(PEOPLE[0], name) for name in WORK} | {(PEOPLE[1], WORK[0])}
+GIB = 1 << 30
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.xdist_group("lab")]
+
+
+def ensemble(peer: str, megabytes: int) -> str:
+    """Return a service that takes some memory, which costs processor time, and then rests."""
+    command = f"trap exit TERM; held=$(yes 42 | head -c {megabytes}000000); echo ready; sleep 3600 & wait"
+    allocation = {
+        "type": "service",
+        "executor": "docker",
+        "resources": {
+            "cpu": {"cores": 0.05, "limit": 1},
+            "ram": {"size": "64MiB"},
+            "disk": {"size": "64MiB"},
+        },
+        "execution": {"type": "docker", "image": IMAGE, "cmd": ["sh", "-c", command]},
+    }
+    return json.dumps(
+        {"allocations": {"main": allocation}, "nodes": {"there": {"allocations": ["main"], "peer": peer}}}
+    )
+
+
+@contextmanager
+def busy_lab() -> Iterator[Machines]:
+    """Run the lab with all its deployments."""
+    for what in ("assets", "docker", "postgres", "redis"):
+        require(what)
+    with machines() as found:
+        site = found.host
+        for name in ("gpu", "rack"):
+            found.join(name)
+            found.reached(name, "not onboarded")
+            onboard_when_free(site, "--node", name)
+        onboard_when_free(site)
+        peers = {node["name"]: node["peer_id"] for node in site.read("/nodes/")["items"]}
+        gpu = peers.pop("gpu")
+        for team in ("lab", *TEAMS):
+            site.cli("team", "add", team)
+        try:
+            for number, person in enumerate(PEOPLE):
+                site.cli("user", "add", person)
+                site.cli("team", "member", "lab", person, "member")
+                site.cli("team", "member", TEAMS[number % 2], person, "deployer")
+                headers = {"Authorization": f"Bearer {site.json('user', 'token', person)['token']}"}
+                for name in WORK:
+                    peer = gpu if (person, name) in ON_GPU else sorted(peers.values())[number % 2]
+                    asked = {"Ensemble": ensemble(peer, 12 - number), "Name": name, "Team": TEAMS[number % 2]}
+                    url = f"{site.url}/api/v1/dms/node/deployment/new"
+                    answer = httpx.post(url, json=asked, headers=headers, timeout=60, trust_env=False)
+                    assert answer.is_success, answer.text
+            wait_for(
+                lambda: site.ask("/dms/node/deployment/list", Status=["Running"])["Total"] == 40,
+                timeout_s=240,
+                every_s=1,
+                what="forty deployments",
+            )
+            yield found
+        finally:
+            for row in site.read("/deployments/", limit=100)["items"]:
+                site.cli("cancel", row["id"], check=False)
+            leave_nothing(site)
+
+
+@pytest.fixture(scope="module")
+def lab() -> Iterator[Site]:
+    with busy_lab() as found:
+        yield found.host
+
+
+def counted(site: Site) -> dict[tuple[str, str], float]:
+    """Return each person's GiB of memory and hours of processor time, by the counters of the engine."""
+    owners = {
+        line["ID"]: line["Owner"] for line in site.ask("/dms/node/usage/list", By="deployment")["Lines"]
+    }
+    sums: Counter[tuple[str, str]] = Counter()
+    with closing(docker.from_env(timeout=120)) as client, ThreadPoolExecutor(8) as pool:
+        ours = [one for one in client.api.containers() if one["Labels"].get("dms.deployment") in owners]
+        for one, stats in zip(
+            ours, pool.map(lambda one: client.api.stats(one["Id"], stream=False), ours), strict=True
+        ):
+            memory, owner = stats["memory_stats"], owners[one["Labels"]["dms.deployment"]]
+            droppable = memory["stats"].get("total_inactive_file", memory["stats"].get("inactive_file", 0))
+            sums[owner, "MemoryGiB"] += (memory["usage"] - droppable) / GIB
+            sums[owner, "Cores"] += stats["cpu_stats"]["cpu_usage"]["total_usage"] / 3600e9
+    return dict(sums)
+
+
+def told(site: Site) -> dict[tuple[str, str], float]:
+    """Return the same figures as the site tells them."""
+    return {
+        (line["Name"], figure): line[figure]
+        for period, figure in (("now", "MemoryGiB"), ("day", "Cores"))
+        for line in site.ask("/dms/node/usage/list", Period=period)["Lines"]
+    }
+
+
+def test_the_sums_are_those_of_the_containers(lab: Site) -> None:
+    last: list[Any] = []
+
+    def agree() -> bool:
+        last[:] = told(lab), counted(lab)
+        return len(last[1]) == 2 * len(PEOPLE) and last[0] == pytest.approx(last[1], rel=0.02)
+
+    try:
+        # The site's figures follow the counters by a sample.
+        wait_for(agree, timeout_s=180, every_s=2, what="the samples of resting containers")
+    finally:
+        print(*last, sep="\n")
+
+
+def test_one_click_says_who_fills_a_machine(lab: Site) -> None:
+    wait_for(
+        lambda: lab.ask("/dms/node/usage/list", By="deployment")["Total"] == 40, timeout_s=60, what="usage"
+    )
+    with chromium() as browser, visitor(browser, lab) as window:
+        log_in(window)
+        page = window.open("/usage/?by=node")
+        page.get_by_role("link", name="Who uses gpu").click()
+        expect(page.locator("tbody .name")).to_have_count(2)
+        expect(page.get_by_role("row", name=PEOPLE[0])).to_contain_text("256 MiB")
+        expect(page.get_by_role("row", name=PEOPLE[1])).to_contain_text("64 MiB")
+
+
+@pytest.mark.parametrize(("width", "theme"), [(1440, "dark"), (390, "light")])
+def test_full_pages_are_accessible_and_fit(lab: Site, width: int, theme: str) -> None:
+    nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
+    lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]
+    usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment")]
+    with chromium() as browser, visitor(browser, lab, width=width, theme=theme) as window:
+        log_in(window)
+        for path in (*lists, *usage, *nodes[:2], "/admin/deployments/deployment/"):
+            window.open(path)
+            assert (window.violations(), window.overflow() <= 0) == ([], True), path
+        assert window.complaints == []
