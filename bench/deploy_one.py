@@ -17,7 +17,7 @@ from bench.result import Result
 from bench.site import BenchSite
 
 ROUNDS = 10
-ADDED_BAR_S = 0.3
+ADDED_BAR_S = 0.15
 IMAGE = "dms.local/base:1"
 ENSEMBLE = f"""
 version: "V1"
@@ -78,7 +78,7 @@ def _docker_run() -> float:
 
 
 def run() -> list[Result]:
-    """Measure both in turn and return medians in seconds; the bar is the floor + 0.3 s."""
+    """Measure both in turn and return medians in seconds; the bar is the floor + 0.15 s."""
     home = Path(tempfile.mkdtemp(prefix="dms-bench-"))
     try:
         with BenchSite(home) as site:
