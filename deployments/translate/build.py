@@ -21,6 +21,7 @@ from deployments.translate.files import Carried
 from deployments.translate.notes import Part
 from node.image.rules import full_name
 
+WHERE = "to build it, name the folder and the Dockerfile as they lie beside the compose file"
 # These make a build faster, or describe the image, and change nothing in it.
 SILENT: Final = frozenset({"cache_from", "cache_to", "provenance", "sbom"})
 WHY: Final = {
@@ -47,10 +48,12 @@ def read_build(service: Part, image: str, carried: Carried, environ: Variables[s
     if is_address(context) and carried.kind(context) != FOLDER:
         service.lost(BUILD, missing, f"{DMS} deploy lets the site fetch the repository")
         return {}
-    if carried.beside is not None and carried.kind(context) != FOLDER:
-        service.notes.refuse(
-            build.path, node.mark, f"there is no folder {context[:80]}", "name that of the Dockerfile"
-        )
+    if carried.beside is not None and (lacking := _lacking(build, context, carried)):
+        # Compose runs an image that it has or can pull, and reads the folder only if it must build.
+        if service.text("pull_policy") == BUILD:
+            service.notes.refuse(build.path, node.mark, lacking, WHERE)
+        else:
+            service.lost(BUILD, f"{missing}, because {lacking}", WHERE)
         return {}
     file = _dockerfile(build, context, carried) if carried.beside is not None else {}
     inside = "" if "dockerfile_inline" in file else file.get("dockerfile", DOCKERFILE)
@@ -88,22 +91,29 @@ def share_builds(executions: Iterable[dict[str, Any]]) -> None:
             one[BUILD] = build
 
 
+def _lacking(build: Part, context: str, carried: Carried) -> str:
+    """Say what a build lacks on this machine; an empty text if its folder and its Dockerfile are there."""
+    if carried.kind(context) != FOLDER:
+        return f"there is no folder {context[:80]}"
+    if is_address(context) or build.text("dockerfile_inline"):
+        return ""
+    place = posixpath.join(context, posixpath.normpath(build.text("dockerfile") or DOCKERFILE))
+    return "" if carried.kind(place) == FILE else f"there is no file {place[:80]}"
+
+
 def _dockerfile(build: Part, context: str, carried: Carried) -> dict[str, str]:
     if text := build.text("dockerfile_inline"):
         return {"dockerfile_inline": text}
     path = build.text("dockerfile")
     inside = posixpath.normpath(path or DOCKERFILE)
-    place = posixpath.join(context, inside)
     if is_address(context):
         if inside.startswith(("/", "..")):
             build.notes.refuse(
                 build.at("dockerfile"), build.mark("dockerfile"), "it lies outside of the repository"
             )
-    elif carried.kind(place) != FILE:
-        build.notes.refuse(build.at("dockerfile"), build.mark("dockerfile"), f"there is no file {place[:80]}")
     elif inside.startswith(("/", "..")):
         # It lies beside the folder, and does not travel with it.
-        return {"dockerfile_inline": carried.files(place) or ""}
+        return {"dockerfile_inline": carried.files(posixpath.join(context, inside)) or ""}
     return {"dockerfile": inside} if path else {}
 
 

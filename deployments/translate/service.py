@@ -135,6 +135,9 @@ def _execution(
             found[ours] = text
     if policy := service.text("pull_policy"):
         found["pull_policy"] = PULL_POLICIES.get(policy, "always")
+    elif "build" not in found and not service.text("image"):
+        # The name is made up here. A registry may have somebody else's image of that name.
+        found["pull_policy"] = "never"
     found |= read_container(service)
     if service.true("privileged"):
         found["privileged"] = True

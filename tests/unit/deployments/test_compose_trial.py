@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from bench.compose.trial import completed
+from dmsweb.cli.deployment.translate import converted
+from tests.support.require import require
 
 
 def test_a_copy_has_what_the_project_has_beside_its_file(tmp_path: Path) -> None:
@@ -21,3 +23,10 @@ def test_a_copy_has_what_the_project_has_beside_its_file(tmp_path: Path) -> None
         assert "POSTGRES_PASSWORD=" in (nextcloud.parent / "db.env").read_text()
         assert (plausible.parent / own.name).read_text() == own.read_text()
     assert not (tmp_path / "public" / "nextcloud" / "db.env").exists()
+
+
+def test_every_public_file_converts(tmp_path: Path) -> None:
+    with completed(Path(require("shared")) / "compose-real", tmp_path) as files:
+        errors = {file.parent.name: list(converted([str(file)], file.parent).errors) for file in files}
+    assert len(errors) >= 20
+    assert {name: found for name, found in errors.items() if found} == {}

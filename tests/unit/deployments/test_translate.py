@@ -17,6 +17,7 @@ from deployments.ensemble import parse
 from deployments.translate import Translation, translate
 from deployments.translate.project.dotenv import read_dotenv
 from deployments.translate.project.interpolation import Unclear, interpolate
+from dmsweb.cli.deployment.translate import converted
 from tests.support.examples import examples
 from tests.support.require import ROOT
 
@@ -446,8 +447,28 @@ services:
     assert ("host_namespaces", "allocations.web.execution.params.build.network") in requested.nodes[
         0
     ].allowances
-    (fault,) = translate("services: {web: {build: ./none}}", beside=Sources()).errors
+    (fault,) = translate("services: {web: {build: ./none, pull_policy: build}}", beside=Sources()).errors
     assert "there is no folder ./none" in fault.message
+
+
+@pytest.mark.parametrize(
+    ("members", "lacking", "image", "policy"),
+    [
+        ("build: ./none, image: org/web", "no folder ./none", "org/web", None),
+        ("build: ., image: org/web", "no file ./Dockerfile", "org/web", None),
+        ("build: {dockerfile: other}", "no file ./other", "shop-web", "never"),
+    ],
+)
+def test_without_its_dockerfile_a_service_runs_the_image(
+    tmp_path: Path, members, lacking, image, policy
+) -> None:
+    file = tmp_path / "compose.yaml"
+    file.write_text(f"name: shop\nservices: {{web: {{{members}}}}}")
+    done = converted([str(file)], tmp_path)
+    params = spec(done, "web").execution.params
+    assert (params["image"], params.get("pull_policy") or None, params.get("build")) == (image, policy, None)
+    (note,) = done.not_carried
+    assert f"the image {image} must be there, because there is {lacking}" in note.message
 
 
 @pytest.mark.parametrize("name", ["nginx.conf", "Caddyfile"])
