@@ -132,7 +132,7 @@ def answers(address: str, port: int, protocol: str) -> bool:
 
 
 def environment(scratch: Path) -> None:
-    """Point the variables for folders of the host, which many files have, to a scratch folder."""
+    """Point the variables for folders of the host to a scratch folder, and allow what many files need."""
     os.environ.setdefault("DOCKER_VOLUME_STORAGE", str(scratch / "host"))
     for words in (
         ("host_paths",),
@@ -143,3 +143,4 @@ def environment(scratch: Path) -> None:
         ("devices",),
     ):
         dms("allow", *words)
+    dms("preferences", "--set", "ports_own_site=80-65535")
