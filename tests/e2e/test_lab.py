@@ -15,7 +15,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import chromium, log_in, visitor
-from tests.e2e.working import IMAGE, leave_nothing, onboard_when_free
+from tests.e2e.working import IMAGE, containers, leave_nothing, onboard_when_free
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -95,30 +95,35 @@ def lab() -> Iterator[Site]:
         yield found.host
 
 
-def counted(site: Site) -> dict[tuple[str, str], float]:
-    """Return each person's GiB of memory and hours of processor time, by the counters of the engine."""
-    owners = {
-        line["ID"]: line["Owner"] for line in site.ask("/dms/node/usage/list", By="deployment")["Lines"]
-    }
-    sums: Counter[tuple[str, str]] = Counter()
+def lines(site: Site, **asked: str) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield the lines of usage of each machine, with its name."""
+    for node in site.read("/nodes/")["items"]:
+        for line in site.ask("/dms/node/usage/list", Node=node["name"], **asked)["Lines"]:
+            yield node["name"], line
+
+
+def counted(site: Site) -> dict[tuple[str, str, str], float]:
+    """Return each person's GiB of memory and hours of processor time on each machine, by the engine's counters."""
+    places = {line["ID"]: (line["Owner"], node) for node, line in lines(site, By="deployment")}
+    assert len(places) == 40
+    sums: Counter[tuple[str, str, str]] = Counter()
+    # Old engines take a second for each container.
     with closing(docker.from_env(timeout=120)) as client, ThreadPoolExecutor(8) as pool:
-        ours = [one for one in client.api.containers() if one["Labels"].get("dms.deployment") in owners]
-        for one, stats in zip(
-            ours, pool.map(lambda one: client.api.stats(one["Id"], stream=False), ours), strict=True
-        ):
-            memory, owner = stats["memory_stats"], owners[one["Labels"]["dms.deployment"]]
+        found = pool.map(lambda key: client.api.stats(*containers(key), stream=False), places)
+        for place, stats in zip(places.values(), found, strict=True):
+            memory = stats["memory_stats"]
             droppable = memory["stats"].get("total_inactive_file", memory["stats"].get("inactive_file", 0))
-            sums[owner, "MemoryGiB"] += (memory["usage"] - droppable) / GIB
-            sums[owner, "Cores"] += stats["cpu_stats"]["cpu_usage"]["total_usage"] / 3600e9
+            sums[*place, "MemoryGiB"] += (memory["usage"] - droppable) / GIB
+            sums[*place, "Cores"] += stats["cpu_stats"]["cpu_usage"]["total_usage"] / 3600e9
     return dict(sums)
 
 
-def told(site: Site) -> dict[tuple[str, str], float]:
+def told(site: Site) -> dict[tuple[str, str, str], float]:
     """Return the same figures as the site tells them."""
     return {
-        (line["Name"], figure): line[figure]
+        (line["Name"], node, figure): line[figure]
         for period, figure in (("now", "MemoryGiB"), ("day", "Cores"))
-        for line in site.ask("/dms/node/usage/list", Period=period)["Lines"]
+        for node, line in lines(site, Period=period)
     }
 
 
@@ -127,7 +132,7 @@ def test_the_sums_are_those_of_the_containers(lab: Site) -> None:
 
     def agree() -> bool:
         last[:] = told(lab), counted(lab)
-        return len(last[1]) == 2 * len(PEOPLE) and last[0] == pytest.approx(last[1], rel=0.02)
+        return last[0] == pytest.approx(last[1], rel=0.02)
 
     try:
         # The site's figures follow the counters by a sample.

@@ -6,21 +6,17 @@ import json
 import os
 import re
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import docker
-import httpx
 import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, visitor
 from tests.e2e.working import (
     IMAGE,
-    containers,
     deploy,
     ensemble,
-    leave_nothing,
     onboard_when_free,
     reached,
     shut_down,
@@ -28,16 +24,12 @@ from tests.e2e.working import (
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
-from tests.support.workers import Machines, machines
 
 pytestmark = pytest.mark.long
 
 STRANGER = f"stranger-of-e2e-{os.getpid()}"
-SMALL = {"cpu": {"cores": 0.02}, "ram": {"size": "16MiB"}, "disk": {"size": "16MiB"}}
 QUICK = {"DMS_ALLOCATION_SAMPLE_S": "1", "DMS_FOREIGN_CHECK_S": "1"}
 BUSY = "while :; do :; done"
-# This uses a fraction of a second of a processor, and then nothing.
-SUM = "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done; echo done; exec sleep 86400"
 
 
 @pytest.fixture(scope="module")
@@ -143,86 +135,3 @@ def test_a_container_is_started_listed_and_stopped(quick: Site) -> None:
         engine.close()
     assert stop(quick, own["ContainerName"])["OK"] is True
     reached(quick, started["EnsembleID"], "Completed")
-
-
-@pytest.fixture
-def lab() -> Iterator[Machines]:
-    """A site of three machines that sample every second."""
-    for what in ("docker", "postgres", "redis"):
-        require(what)
-    with machines(QUICK | {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as found:
-        for name in ("desk", "gpu"):
-            found.join(name)
-        for node in found.host.read("/nodes/")["items"]:
-            found.reached(node["name"], "not onboarded")
-            onboard_when_free(found.host, "--ram", "1GiB", "--node", node["name"])
-        try:
-            yield found
-        finally:
-            leave_nothing(found.host)  # containers outlive their site
-
-
-@pytest.mark.timeout(600)
-def test_ten_people_see_on_three_machines_what_their_containers_counted(
-    lab: Machines, browser: Browser
-) -> None:
-    site = lab.host
-    peers = {node["name"]: node["peer_id"] for node in site.read("/nodes/")["items"]}
-    people = [f"person-{number}" for number in range(10)]
-    # Who runs what on which machine. One person runs everything on the machine "gpu".
-    placed: dict[tuple[str, str], list[str]] = {}
-    for number, name in enumerate(people):
-        site.ask("/dms/user/add", Name=name)
-        token = site.ask("/dms/token/new", Name="usage", User=name)["Token"]
-        headers = {"Authorization": f"Bearer {token}"}
-        with httpx.Client(base_url=site.url, headers=headers, timeout=60, trust_env=False) as client:
-            for one in range(4):
-                node = "gpu" if name == people[3] else list(peers)[(number + one) % 3]
-                tree = ensemble(SUM, resources=SMALL)
-                tree["nodes"]["here"]["peer"] = peers[node]
-                answer = client.post("/api/v1/dms/node/deployment/new", json={"Ensemble": json.dumps(tree)})
-                placed.setdefault((name, node), []).append(answer.json()["EnsembleID"])
-    running = [key for keys in placed.values() for key in keys]
-    for key in running:
-        reached(site, key, "Running")
-
-    def counted() -> dict[tuple[str, str], float]:
-        """Return the core hours that the engine has counted for each person on each machine."""
-        engine = docker.from_env()
-
-        def used(deployment: str) -> int:
-            (key,) = containers(deployment)
-            return int(
-                engine.api.stats(key, stream=False, one_shot=True)["cpu_stats"]["cpu_usage"]["total_usage"]
-            )
-
-        try:
-            # Old engines take a second for each container.
-            with ThreadPoolExecutor(len(running)) as pool:
-                of = dict(zip(running, pool.map(used, running), strict=True))
-        finally:
-            engine.close()
-        return {place: sum(of[key] for key in keys) / 3.6e12 for place, keys in placed.items()}
-
-    def told() -> dict[tuple[str, str], float]:
-        return {
-            (line["Name"], node): line["Cores"]
-            for node in peers
-            for line in site.ask("/dms/node/usage/list", Period="day", By="person", Node=node)["Lines"]
-        }
-
-    def same() -> bool:
-        ours, theirs = told(), counted()
-        return ours.keys() == theirs.keys() and all(
-            abs(ours[place] - theirs[place]) <= 0.02 * theirs[place] for place in placed
-        )
-
-    wait_for(same, timeout_s=120, what="the same sums", every_s=1)
-    with visitor(browser, site) as window:
-        log_in(window)
-        page = window.open("/usage/?by=node&period=day")
-        page.get_by_role("link", name="Who uses gpu").click()
-        expect(page.get_by_role("heading", level=1)).to_have_text("Usage of gpu")
-        expect(page.locator("tbody tr").first).to_contain_text(people[3])
-        assert window.violations() == []
-    shut_down(site, *running)
