@@ -91,6 +91,8 @@ class Repeated(Generic[*Arguments, Row]):
             return None
         if sql != same:
             raise TypeError(f"the SQL of {self._build.__name__} depends on the value of a parameter")
+        # This one is never opened. The connection of this thread must be free to go when the thread ends.
+        compiler.connection = connections.create_connection(rows.db)
         converters = compiler.get_converters([column for column, *_ in compiler.select[: compiler.col_count]])
         compiler.get_converters = lambda _: converters
         found = (self._parameter(*pair, ones, others) for pair in zip(first, second, strict=True))
@@ -123,8 +125,10 @@ def _maker(place: int, stand_in: Any, parameter: Any) -> Parameter:
     if isinstance(stand_in, UUID) and isinstance(parameter, str):
         return lambda arguments: arguments[place].hex
     if isinstance(stand_in, datetime) and (moment := _moment(parameter)):
-        adapt, distance = connections["default"].ops.adapt_datetimefield_value, moment - stand_in
-        return lambda arguments: adapt(arguments[place] + distance)
+        distance = moment - stand_in
+        return lambda arguments: connections["default"].ops.adapt_datetimefield_value(
+            arguments[place] + distance
+        )
     return lambda arguments: arguments[place]
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import gc
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import datetime, timedelta
 from uuid import UUID, uuid4
 
 import pytest
-from django.db import connection, transaction
+from django.db import connection, connections, transaction
 from django.db.models import Q, QuerySet
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
@@ -121,3 +123,18 @@ def test_threads_use_their_own_connections() -> None:
     with transaction.atomic(), ThreadPoolExecutor(1) as pool:
         Identity.objects.create(did="did:key:a", kind="user", name="a")
         assert (names("user"), pool.submit(elsewhere).result()) == (["a"], [])
+
+
+@pytest.mark.django_db(transaction=True)
+def test_the_connection_of_an_ended_thread_is_not_kept() -> None:
+    made = Repeated(lambda now: Identity.objects.filter(created_at__lt=now))
+
+    def first_call() -> weakref.ref:
+        with closing(connection):
+            made(timezone.now())
+        return weakref.ref(connections["default"])
+
+    with ThreadPoolExecutor(1) as pool:
+        its = pool.submit(first_call).result()
+    gc.collect()
+    assert its() is None
