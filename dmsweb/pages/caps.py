@@ -10,6 +10,7 @@ from typing import Any
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.core.paginator import Paginator
+from django.db.models import Value
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
 from django.urls import reverse
@@ -18,7 +19,6 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.anchor.contexts import context_names
 from capabilities.anchor.selectors import AnchorRow, anchored, delegable_anchor
-from capabilities.audit.selectors import names_of
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
@@ -139,8 +139,9 @@ def _page(request: HttpRequest, **shown: Any) -> HttpResponse:
     dids.add(_did(context["asked"]["on"]))
     if lists["context_name"]:
         dids.add(lists["context_did"])
-    invitations = Invitation.objects.filter(did__in=dids).values_list("did", flat=True)
-    context["names"] = names_of(dids) | dict.fromkeys(invitations, "an invitation")
+    people = Identity.objects.filter(did__in=dids).exclude(name="").values_list("did", "name")
+    invitations = Invitation.objects.filter(did__in=dids).values_list("did", Value("an invitation"))
+    context["names"] = dict(people.order_by().union(invitations.order_by()))
     return render(request, "capabilities/page.html", context)
 
 

@@ -21,6 +21,7 @@ from capabilities.token.rules.tokens import TokenList, issue
 from capabilities.token.services import renew
 from dmsweb.accounts.roles import role_assign, role_set
 from dmsweb.pages.rules import LONGEST_S, WIDTH, place
+from node.actors.invocation import invoke
 
 PATH = "/lab/queue"  # no role holds it
 DAY = timedelta(days=1)
@@ -307,3 +308,11 @@ def test_what_lasts_longer_has_the_longer_bar(one, other):
     if one <= other:
         assert place(one) <= place(other)
     assert place(LONGEST_S) == WIDTH
+
+
+def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setenv("DMS_ADVERTISE", "http://127.0.0.1:8765")
+    client = people.client("alice")
+    assert ">an invitation<" not in client.get("/capabilities/").content.decode()
+    invoke(identity=people.identity("alice"), path="/dms/node/peers/invite", payload={}, source="rest")
+    assert ">an invitation<" in client.get("/capabilities/").content.decode()
