@@ -152,6 +152,10 @@ def test_one_click_says_who_fills_a_machine(lab: Site) -> None:
         expect(page.locator("tbody .name")).to_have_count(2)
         expect(page.get_by_role("row", name=PEOPLE[0])).to_contain_text("256 MiB")
         expect(page.get_by_role("row", name=PEOPLE[1])).to_contain_text("64 MiB")
+        window.open("/usage/?by=node&period=day").get_by_role("link", name="Who uses gpu").click()
+        expect(page.get_by_role("heading", level=1)).to_have_text("Usage of gpu")
+        expect(page.locator("tbody tr").first).to_contain_text(PEOPLE[0])
+        assert window.violations() == []
 
 
 @pytest.mark.parametrize(("width", "theme"), [(1440, "dark"), (390, "light")])
