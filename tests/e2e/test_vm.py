@@ -55,7 +55,7 @@ def test_the_example_from_its_image_to_the_power_button(
     def booted() -> str:
         return guest.inside(tmp_path, "127.0.0.1", ssh, "cat /proc/sys/kernel/random/boot_id")
 
-    assert site.cli("logs", "guest", "client").stdout == "hello from the guest\n"
+    assert guest.read_by_client(site, "guest") == "hello from the guest\n"
     address = f"http://127.0.0.1:{page}/"
     assert httpx.get(address, trust_env=False, timeout=30).text == "hello from the guest\n"
     began = booted()
@@ -109,7 +109,7 @@ def test_a_machine_is_started_and_stopped_without_an_ensemble(site: Site, tmp_pa
     options = ["--cpu", "0.5", "--ram", "300MiB", "--disk", "64MiB", "--ssh-key", str(tmp_path / "key.pub")]
     said = site.cli("vm", "start", "tiny", "--name", "own", *options)
     site.cli("vm", "image", "delete", "tiny")  # the guest keeps it
-    (listed,) = site.ask("/dms/node/vm/list")["VMS"]
+    (listed,) = (row for row in site.ask("/dms/node/vm/list")["VMS"] if row["Name"] == "own")
     assert f"its port 22 is port {listed['Ports'][0]['public']} of" in said.stdout
     row = site.read(f"/allocations/{listed['AllocationID']}/")
     assert row["status"] == "running"

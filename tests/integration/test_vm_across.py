@@ -36,7 +36,7 @@ def test_the_example_on_another_site(idle: Bed, tmp_path: Path, monkeypatch: pyt
         (there,) = (site for site in idle.sites[1:] if peer_of(site) == peer)
         began = guest.inside(tmp_path, there.address, ssh, BOOT)
         assert fetched(f"http://{there.address}:{page}/") == "hello from the guest\n"
-        assert one.cli("logs", "far", "client").stdout == "hello from the guest\n"
+        assert guest.read_by_client(one, "far") == "hello from the guest\n"
         idle.cli("kill", there.name)
         idle.cli("start", there.name)
         assert guest.inside(tmp_path, there.address, ssh, BOOT) == began

@@ -10,10 +10,13 @@ import lzma
 import shutil
 import subprocess
 from pathlib import Path
+from typing import Any
 
 import yaml
 
 from tests.support.require import ROOT, has, require
+from tests.support.services import wait_for
+from tests.support.site import Site
 from workers.executors.docker.images.base_files import libraries
 
 # Each module after those that it needs.
@@ -154,6 +157,20 @@ def example(folder: Path, ssh: int, page: int) -> Path:
     file = folder / "vm.yaml"
     file.write_text(yaml.safe_dump(tree))
     return file
+
+
+def read_by_client(site: Site, deployment: str) -> str:
+    """Return what the container of `example` has printed. A deployment is Running before its tasks have ended."""
+
+    def ended() -> dict[str, Any] | None:
+        (client,) = (row for row in site.json("show", deployment)["allocations"] if row["name"] == "client")
+        return None if client["exit_code"] is None else client
+
+    client = wait_for(ended, timeout_s=60, what="the end of the client", every_s=0.5)
+    assert client["exit_code"] == 0, client
+    return wait_for(
+        lambda: site.cli("logs", deployment, "client").stdout, what="the client's log", every_s=0.5
+    )
 
 
 def new_key(folder: Path) -> str:
