@@ -7,6 +7,7 @@ for no Redis.
 
 from __future__ import annotations
 
+import os
 import uuid
 from collections import Counter
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ import httpx._transports.default
 import hypothesis
 import pytest
 
+from dmsweb.launch.testing.run import LONG_VARIABLE
 from tests.support import engine, migrated, services
 from tests.support.examples import examples
 from tests.support.home import HOME, on_postgresql
@@ -47,8 +49,6 @@ OWN_QUERIES = frozenset(
         "teams",
     ]
 )
-# Fixtures that are dear to make: all tests of a module that use one run in the same xdist worker.
-DEAR = ("site", "postgres_url")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -99,8 +99,10 @@ def fixtures_of(item: pytest.Item) -> list[str]:
     return list(getattr(item, "fixturenames", ()))
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Keep the tests of a module that share something dear in one xdist worker."""
+def pytest_itemcollected(item: pytest.Function) -> None:
+    """Keep the tests of a module that share a fixture in one xdist worker, and mark the tests of a release."""
+    if on_postgresql() or item.get_closest_marker("long") or _sampled(item):
+        item.add_marker(pytest.mark.release)
     if on_postgresql():
         # One database holds the nonces there, too.
         for mark in item.iter_markers("django_db"):
@@ -109,8 +111,24 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     used = fixtures_of(item)
     if "shared_testbed" in used:
         item.add_marker(pytest.mark.xdist_group("testbed"))
-    if any(name in used for name in DEAR) and not item.get_closest_marker("xdist_group"):
+    if _shares_a_fixture(item) and not item.get_closest_marker("xdist_group"):
         item.add_marker(pytest.mark.xdist_group(item.nodeid.split("::")[0]))
+
+
+def _shares_a_fixture(item: pytest.Function) -> bool:
+    """Say whether the test uses a fixture of its module: each worker would make it again, without the earlier tests."""
+    return any(found[-1].scope == "module" for found in item._fixtureinfo.name2fixturedefs.values())
+
+
+def _sampled(item: pytest.Function) -> bool:
+    """Say whether the test may try more examples in the long run."""
+    return hypothesis.is_hypothesis_test(item.obj) or getattr(item.module, "examples", None) is examples
+
+
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """Print a failure of the long run at once: its summary comes an hour later."""
+    if report.failed and os.environ.get(LONG_VARIABLE) and "PYTEST_XDIST_WORKER" not in os.environ:
+        print(f"\nFAILED {report.nodeid}\n{report.longreprtext}", flush=True)  # noqa: T201
 
 
 @pytest.hookimpl(trylast=True)
