@@ -163,7 +163,7 @@ def read_by_client(site: Site, deployment: str) -> str:
     """Return what the container of `example` has printed. A deployment is Running before its tasks have ended."""
 
     def ended() -> dict[str, Any] | None:
-        (client,) = (row for row in site.json("show", deployment)["allocations"] if row["name"] == "client")
+        client = {row["name"]: row for row in site.json("show", deployment)["allocations"]}["node1.client"]
         return None if client["exit_code"] is None else client
 
     client = wait_for(ended, timeout_s=60, what="the end of the client", every_s=0.5)
