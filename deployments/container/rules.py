@@ -6,6 +6,8 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from deployments.ensemble import manifest
+
 NODE: Final = "here"
 STARTED_BY: Final = "started_by"
 CONTAINER_START: Final = "container/start"
@@ -22,7 +24,7 @@ def name_for(image: str, command: Sequence[str]) -> str:
 
 def allocation_id(deployment_id: str, name: str) -> str:
     """Return the id of the allocation in such a deployment."""
-    return f"{deployment_id}_{NODE}.{name}"
+    return manifest.allocation_id(deployment_id, NODE, name)
 
 
 def tree(

@@ -21,7 +21,7 @@ def manifest_key(node: str, allocation: str) -> str:
 
 
 def allocation_id(ensemble: str, node: str, allocation: str) -> str:
-    """Return the id of an allocation, which is the same everywhere."""
+    """Return the id of an allocation, which is the same on every site: `<deployment>_<node>.<allocation>`."""
     return f"{ensemble}_{manifest_key(node, allocation)}"
 
 

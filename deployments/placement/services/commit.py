@@ -12,6 +12,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import named_ports, needed
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
+from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, AllocationSpec, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
 from deployments.queue.rules.demand import LASTS
@@ -21,11 +22,6 @@ from deployments.services.timeline import begun_at
 from node.machine.rules.resources import Resources
 from node.machine.services.ledger import Granted, LedgerItem, commit
 from node.models import Node
-
-
-def allocation_id(deployment_id: str, ensemble_node: str, name: str) -> str:
-    """Return the id of an allocation: `<deployment>_<node>.<allocation>`."""
-    return f"{deployment_id}_{ensemble_node}.{name}"
 
 
 def commit_placement(
