@@ -19,7 +19,7 @@ class Level(StrEnum):
 
     @property
     def words(self) -> str:
-        """The level for menus."""
+        """The name of the level in menus."""
         return WORDS[self]
 
     def covers(self, path: str) -> bool:

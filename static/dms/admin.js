@@ -6,7 +6,7 @@ function count() {
   const chosen = boxes().filter((box) => box.checked).length;
   if (all) all.checked = chosen > 0 && chosen === boxes().length;
   for (const button of document.querySelectorAll("[data-chosen]")) button.disabled = chosen === 0;
-  for (const place of document.querySelectorAll("[data-count]")) place.textContent = chosen === 1 ? "row chosen" : `${chosen} rows chosen`;
+  for (const place of document.querySelectorAll("[data-count]")) place.textContent = chosen === 1 ? "the chosen row" : `the ${chosen} chosen rows`;
 }
 
 document.addEventListener("change", (event) => {

@@ -33,7 +33,7 @@ def room_in(allocation: Allocation) -> Room:
 
 
 def room_of(volume: Volume, folder: Path) -> Room:
-    """Return the room in a volume. Allocations that may write to it are charged with what it grows."""
+    """Return the free space in a volume. Its growth counts against the allocations that may write to it."""
     rooms: list[Room] = []
     if writers := Allocation.objects.filter(pk__in=volume.charges, status=Allocation.Status.RUNNING):
         rooms += [room_in(one) for one in writers]

@@ -1,4 +1,4 @@
-"""Read the options by which a container meets its machine and its network: devices, groups, kernel settings, names."""
+"""Read a container's options for its machine and its network: devices, groups, kernel settings and host names."""
 
 from __future__ import annotations
 
