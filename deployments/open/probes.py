@@ -1,8 +1,8 @@
 """Finds out which ports of running allocations speak HTTP, so that pages offer to open them.
 
-A probe asks each port that the image or the ensemble names, once for each attempt. While nothing listens yet, it asks
-again for some minutes. All probes run in one event loop of a thread of their own. A page shows what is known, and
-changes when there is more.
+A probe asks each port that the image or the ensemble names, once for each attempt. While the port gives no answer, the
+probe asks again for some minutes, and the next page begins anew. All probes run in one event loop of a thread of their
+own. A page shows what is known, and changes when there is more.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
@@ -21,6 +21,8 @@ from node.pages.live import changed
 NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 8443, 9092, 9042, 11211, 27017))
 ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
 SAYS = b"HTTP/"
+# Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
+PASSING = frozenset(("port_closed", "no_answer", "unreachable", "node_away"))
 KNOWN_MAX = 10_000
 # Allocation, attempt and port.
 Key = tuple[str, str, int]
@@ -82,16 +84,11 @@ class Probes:
         return False
 
     async def _ask(self, key: Key, deployment: str) -> None:
-        speaks, pause_s = False, 0.5
+        speaks: bool | None = None
+        pause_s = 0.5
         try:
             async with asyncio.timeout(NUMBERS.probe_s):
-                while True:
-                    try:
-                        speaks = await _speaks_http(key[0], key[2])
-                        break
-                    except Unopened as fault:
-                        if fault.code != "port_closed":
-                            break
+                while (speaks := await _speaks_http(key[0], key[2])) is None:
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, 10.0)
         except TimeoutError:
@@ -101,20 +98,25 @@ class Probes:
                 self._asking.discard(key)
                 while len(self._known) >= KNOWN_MAX:
                     del self._known[next(iter(self._known))]
-                self._known[key] = speaks
+                if speaks is not None:
+                    self._known[key] = speaks
         if speaks:
             await asyncio.to_thread(changed, f"deployment.{deployment}")
 
 
-async def _speaks_http(allocation: str, port: int) -> bool:
+async def _speaks_http(allocation: str, port: int) -> bool | None:
+    """Say whether the port speaks HTTP; None if it gave no answer. Many servers listen while they still load."""
     if OUTSIDE.connections is None:
         return False
-    _, answer = await OUTSIDE.connections.open(allocation, port, Answer)
+    try:
+        transport, answer = await OUTSIDE.connections.open(allocation, port, Answer)
+    except Unopened as fault:
+        return None if fault.code in PASSING else False
     assert isinstance(answer, Answer)
-    with suppress(TimeoutError):
+    with closing(transport), suppress(TimeoutError):
         async with asyncio.timeout(NUMBERS.probe_answer_s):
             return (await answer.begins).startswith(SAYS)
-    return False
+    return None
 
 
 PROBES = Probes()

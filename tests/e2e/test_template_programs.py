@@ -209,8 +209,10 @@ def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> 
     """Open a service with the button of the deployment's page, and wait for a part of its page."""
     page = window.open(f"/deployments/{deployment}/")
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=PATIENCE_MS)
+    button = page.locator("#deployment-head").get_by_role("link", name=f"Open {allocation}")
+    button.wait_for(timeout=2 * PATIENCE_MS)  # it appears when the program has loaded
     with window.context.expect_page(timeout=PATIENCE_MS) as found:
-        page.locator("#deployment-head").get_by_role("link", name=f"Open {allocation}").click()
+        button.click()
     tab: Page = found.value
     tab.locator(landmark).wait_for(timeout=PATIENCE_MS)
     return tab
