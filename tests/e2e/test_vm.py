@@ -109,7 +109,7 @@ def test_a_machine_is_started_and_stopped_without_an_ensemble(site: Site, tmp_pa
     options = ["--cpu", "0.5", "--ram", "300MiB", "--disk", "64MiB", "--ssh-key", str(tmp_path / "key.pub")]
     said = site.cli("vm", "start", "tiny", "--name", "own", *options)
     site.cli("vm", "image", "delete", "tiny")  # the guest keeps it
-    (listed,) = (row for row in site.ask("/dms/node/vm/list")["VMS"] if row["Name"] == "own")
+    (listed,) = site.ask("/dms/node/vm/list")["VMS"]
     assert f"its port 22 is port {listed['Ports'][0]['public']} of" in said.stdout
     row = site.read(f"/allocations/{listed['AllocationID']}/")
     assert row["status"] == "running"
