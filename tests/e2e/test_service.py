@@ -17,7 +17,7 @@ from tests.support.machine import Machine, machines
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 VERSION = "capabilities/rules/version.py"
 SERVICE = """
 version: V1
