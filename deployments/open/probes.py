@@ -1,8 +1,8 @@
 """Finds out which ports of running allocations speak HTTP, so that pages offer to open them.
 
 A probe asks each port that the image or the ensemble names, once for each attempt. While the port gives no answer, the
-probe asks again for some minutes, and the next page begins anew. All probes run in one event loop of a thread of their
-own. A page shows what is known, and changes when there is more.
+probe asks again for some minutes. After that, the next request for the page starts a new probe. All probes run in one
+event loop of a thread of their own. A page shows what is known, and changes when there is more.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 844
 ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
 SAYS = b"HTTP/"
 # Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
-PASSING = frozenset(("port_closed", "no_answer", "unreachable", "node_away"))
+TRANSIENT = frozenset(("port_closed", "no_answer", "unreachable", "node_away"))
 KNOWN_MAX = 10_000
 # Allocation, attempt and port.
 Key = tuple[str, str, int]
@@ -96,9 +96,9 @@ class Probes:
         finally:
             with self._lock:
                 self._asking.discard(key)
-                while len(self._known) >= KNOWN_MAX:
-                    del self._known[next(iter(self._known))]
                 if speaks is not None:
+                    while len(self._known) >= KNOWN_MAX:
+                        del self._known[next(iter(self._known))]
                     self._known[key] = speaks
         if speaks:
             await asyncio.to_thread(changed, f"deployment.{deployment}")
@@ -111,7 +111,7 @@ async def _speaks_http(allocation: str, port: int) -> bool | None:
     try:
         transport, answer = await OUTSIDE.connections.open(allocation, port, Answer)
     except Unopened as fault:
-        return None if fault.code in PASSING else False
+        return None if fault.code in TRANSIENT else False
     assert isinstance(answer, Answer)
     with closing(transport), suppress(TimeoutError):
         async with asyncio.timeout(NUMBERS.probe_answer_s):
