@@ -117,6 +117,8 @@ def architecture_of(platform: str) -> str:
 def read_surroundings(execution: Fields) -> dict[str, Any]:
     """Return the options that the execution has, in the form of the executor."""
     found: dict[str, Any] = {}
+    if execution.items.keys().isdisjoint(MEMBERS):
+        return found
     for key in ("stdin_open", "stdin_once"):
         if execution.boolean(key):
             found[key] = True
@@ -160,8 +162,9 @@ def matching(execution: Fields, key: str, pattern: re.Pattern[str], example: str
 
 def _texts(execution: Fields, key: str, is_valid: Callable[[str], bool], example: str) -> list[str]:
     node = execution.find(key)
-    path = join(execution.path, key)
-    rows = [(path, node)] if isinstance(node, Scalar) else execution.rows(key)
+    if node is None:
+        return []
+    rows = [(join(execution.path, key), node)] if isinstance(node, Scalar) else execution.rows(key)
     found = []
     for where, item in rows:
         if isinstance(item, Scalar) and isinstance(item.value, int) and not isinstance(item.value, bool):

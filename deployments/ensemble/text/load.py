@@ -18,7 +18,7 @@ from deployments.ensemble.text import copied
 from deployments.ensemble.text.placeholders import SECRET, mark_at, mark_in, marks_of, unescape
 from deployments.ensemble.text.scalars import NotFinite, resolve
 from deployments.ensemble.text.source import decode
-from deployments.ensemble.text.tree import SECRETS, UNFILLED, Mapping, Scalar, Sequence, Tree, kind
+from deployments.ensemble.text.tree import SECRETS, UNFILLED, Mapping, Scalar, Sequence, Tree, Value, kind
 
 # A long text counts as several units, so that many aliases of it reach the limit too.
 CHARACTERS_PER_UNIT = 64
@@ -139,6 +139,17 @@ class _Loader:
         mark = _mark(event)
         units = 1 + len(text) // CHARACTERS_PER_UNIT
         self._spend(units, mark)
+        # Most values are bare words. They can hold no tag, placeholder or odd space, and skip those checks.
+        if event.tag is not None or not text.isascii() or "{" in text:
+            self._checked_scalar(event, mark, units)
+        elif self._wants_key():
+            self._name(text, mark, event.implicit[0])
+        else:
+            value = self._resolved(text, mark) if event.implicit[0] else text
+            self._add(Scalar(text, value, mark, units), event.anchor)
+
+    def _checked_scalar(self, event: Any, mark: Mark, units: int) -> None:
+        text: str = event.value
         tag: str | None = event.tag
         plain = event.implicit[0] if tag is None else tag in _RESOLVED_TAGS
         merging = tag if self.literal and tag in _MERGE_TAGS else ""
@@ -146,6 +157,8 @@ class _Loader:
         if refused:
             self._refuse_tag(tag or "", mark)
         if self._wants_key():
+            if plain and (odd := copied.in_key(text)):
+                self.report.error(self._path(), mark, *odd)
             self._name(text, mark, plain)
             return
         node = Scalar(text, text, mark, units, tag=merging or "")
@@ -167,12 +180,15 @@ class _Loader:
         elif plain:
             if found := copied.in_text(text):
                 self.report.warn(self._path(), mark, *found)
-            try:
-                node.value = resolve(text)
-            except NotFinite:
-                self.report.error(self._path(), mark, f"{text} is not a finite number", "give a plain number")
-                node.value = UNFILLED
+            node.value = self._resolved(text, mark)
         self._add(node, event.anchor)
+
+    def _resolved(self, text: str, mark: Mark) -> Value:
+        try:
+            return resolve(text)
+        except NotFinite:
+            self.report.error(self._path(), mark, f"{text} is not a finite number", "give a plain number")
+            return UNFILLED
 
     def _refuse_tag(self, tag: str, mark: Mark) -> None:
         shown = tag.replace(_CORE, "!!")[:80]
@@ -257,8 +273,6 @@ class _Loader:
 
     def _name(self, text: str, mark: Mark, plain: bool) -> None:
         frame = self.stack[-1]
-        if plain and (odd := copied.in_key(text)):
-            self.report.error(self._path(), mark, *odd)
         frame.key, frame.key_mark = text, mark
         known = frame.node.marks.get(text) if isinstance(frame.node, Mapping) else None
         if known is not None and not (plain and text == "<<"):
@@ -307,7 +321,8 @@ def _merge(node: Mapping, bases: list[Tree]) -> None:
 
 def _mark(event: Any) -> Mark:
     start = event.start_mark
-    return Mark(start.line + 1, start.column + 1)
+    # Every value has a mark, and a named tuple's own constructor takes twice as long.
+    return tuple.__new__(Mark, (start.line + 1, start.column + 1, ""))
 
 
 def load(
