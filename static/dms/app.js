@@ -149,6 +149,15 @@ window.dmsProgram = async (name) => {
 };
 window.dmsDrawer = () => window.dmsProgram("uPlot");
 
+// A chart of a short time labels its ticks with seconds, one of a long time with days.
+window.dmsTimeStep = (days) => (days > 1 ? "day" : days < 1 / 144 ? "second" : "minute");
+window.dmsTimeLabels = (days) => {
+  const minute = { hour: "2-digit", minute: "2-digit", hour12: false };
+  const parts = { day: { day: "numeric", month: "short" }, minute, second: { ...minute, second: "2-digit" } };
+  const clock = new Intl.DateTimeFormat(undefined, { ...parts[window.dmsTimeStep(days)], timeZone: document.body.dataset.zone || undefined });
+  return (_, ticks) => ticks.map((tick) => clock.format(tick * 1000));
+};
+
 // Show in a chart's box that the library is missing. The aria-label of the box still has the figures.
 window.dmsUndrawn = (box) => {
   const told = box.querySelector(".chart-empty");

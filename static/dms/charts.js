@@ -11,11 +11,6 @@ function colours() {
 
 function options(box, names) {
   const paint = colours();
-  const zone = document.body.dataset.zone || undefined;
-  const second = names.days < 1 / 144 ? "2-digit" : undefined;
-  const clock = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit", second, hour12: false, timeZone: zone });
-  const day = new Intl.DateTimeFormat(undefined, { day: "numeric", month: "short", timeZone: zone });
-  const wide = names.days > 1 ? day : clock;
   const axis = { stroke: paint.text, grid: { stroke: paint.grid, width: 1 }, ticks: { show: false }, font: "12px system-ui" };
   return {
     width: box.clientWidth,
@@ -24,7 +19,7 @@ function options(box, names) {
     legend: { live: true },
     cursor: { points: { size: 6 } },
     scales: { y: { range: names.unit === "%" ? [0, 100] : (_, low, high) => [0, Math.max(1, high * 1.2)] } },
-    axes: [{ ...axis, space: 90, values: (_, ticks) => ticks.map((tick) => wide.format(tick * 1000)) }, { ...axis, size: names.unit === "%" ? 48 : 72, values: (_, ticks) => ticks.map((tick) => `${tick} ${names.unit}`) }],
+    axes: [{ ...axis, space: 90, values: window.dmsTimeLabels(names.days) }, { ...axis, size: names.unit === "%" ? 48 : 72, values: (_, ticks) => ticks.map((tick) => `${tick} ${names.unit}`) }],
     series: [{}, ...names.map((name, index) => ({
       label: name,
       // More than three lines use each colour again, with another dash.

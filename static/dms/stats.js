@@ -39,24 +39,17 @@ function pictures(one) {
   ];
 }
 
-// Short times are shown with seconds, long ones as days.
-const stepOf = (days) => (days > 1 ? "day" : days < 1 / 144 ? "second" : "minute");
-
 function options(box, picture, days) {
   const style = getComputedStyle(document.documentElement);
   const of = (name) => style.getPropertyValue(name).trim();
   const paint = [of("--dms-blue"), of("--dms-orange"), of("--dms-green"), of("--dms-grey")];
-  const zone = document.body.dataset.zone || undefined;
-  const step = stepOf(days);
-  const second = step === "second" ? "2-digit" : undefined;
-  const clock = new Intl.DateTimeFormat(undefined, step === "day" ? { day: "numeric", month: "short", timeZone: zone } : { hour: "2-digit", minute: "2-digit", second, hour12: false, timeZone: zone });
   const axis = { stroke: of("--dms-muted"), grid: { stroke: of("--dms-grid"), width: 1 }, ticks: { show: false }, font: "12px system-ui" };
   return {
     width: box.clientWidth,
     height: HEIGHT,
     cursor: { points: { size: 6 }, drag: { x: false, y: false } },
     scales: { y: { range: (_, low, high) => [0, high > 0 ? high * 1.1 : 1] } },
-    axes: [{ ...axis, size: 30, space: 80, values: (_, ticks) => ticks.map((tick) => clock.format(tick * 1000)) }, { ...axis, size: 72, space: 28, ...(picture.say === percent ? {} : { incrs: BINARY }), values: (_, ticks) => ticks.map(picture.say) }],
+    axes: [{ ...axis, size: 30, space: 80, values: window.dmsTimeLabels(days) }, { ...axis, size: 72, space: 28, ...(picture.say === percent ? {} : { incrs: BINARY }), values: (_, ticks) => ticks.map(picture.say) }],
     series: [{}, ...picture.lines.map(([label, , limit], index) => ({
       label,
       stroke: limit ? of("--dms-grey") : paint[index],
@@ -87,7 +80,7 @@ function paint(one, picture) {
   box.querySelector(".chart-empty").hidden = !empty;
   const names = picture.lines.map(([label]) => label).join();
   let known = plots.get(box);
-  if (known && (empty || known.names !== names || stepOf(known.days) !== stepOf(days))) {
+  if (known && (empty || known.names !== names || window.dmsTimeStep(known.days) !== window.dmsTimeStep(days))) {
     known.plot.destroy();
     plots.delete(box);
     known = null;
