@@ -194,7 +194,7 @@ def plan(
 
 
 class _Placed:
-    """Describes for each ensemble node where it would run, at what cost and why."""
+    """The plan of each ensemble node: where it would run, at what cost and why."""
 
     def __init__(
         self,

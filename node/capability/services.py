@@ -79,7 +79,7 @@ def _source(node: Node) -> dict[str, Any]:
 def observed_set(node: Node, found: Mapping[str, Any]) -> bool:
     """Store what was observed (place, coordinates, address, observers, or detail) and return whether it is new.
 
-    A new place is a line of the node's timeline.
+    A new place adds a line to the node's timeline.
     """
     if node.observed == dict(found):
         return False

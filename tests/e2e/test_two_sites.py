@@ -302,7 +302,7 @@ def test_the_same_in_the_browser(sites):
         at_b.complaints.clear()
         page.get_by_label("Invitation link").fill(link)
         page.get_by_role("button", name="Show the invitation").click()
-        expect(page.get_by_role("heading", name="What it may do here")).to_be_visible()
+        expect(page.get_by_role("heading", name="What the other site may do here")).to_be_visible()
         clean(at_b)
         page.get_by_role("button", name="Join", exact=True).click()
         expect(page.locator("#peers")).to_contain_text(a.url)

@@ -280,9 +280,9 @@ class Executor(Protocol):
         """Create what the deployment's executions will share, such as a network. `start` does so, too, if need be."""
 
     def stand_by(self, *, wanted: bool) -> None:
-        """Have something ready that the next deployment will need, such as a network; remove it if it is not `wanted`.
+        """Prepare a spare, such as a network, for the next deployment. Remove the spare if it is not `wanted`.
 
-        The call is cheap if nothing was used since the last one.
+        The call is cheap if no deployment has taken the spare.
         """
 
     def remove_deployment(self, deployment_id: str) -> None:

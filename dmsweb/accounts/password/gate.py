@@ -24,7 +24,7 @@ REDIRECTS = range(300, 400)
 
 
 class Places:
-    """The places of the whole site, and the time at which the next attempt may begin. Not thread-safe.
+    """The site's queue of password checks, and the time at which the next check may begin. Not thread-safe.
 
     `password_checks_at_once` attempts run or wait; one begins every 1 / `password_checks_per_s` seconds.
     """
