@@ -56,8 +56,11 @@ class Held:
 
     def part_of(self, whole: Held) -> float:
         """Return the largest part that this is of any resource: a job with all GPUs leaves the cores to nobody."""
-        pairs = (self.cpu, whole.cpu), (self.ram, whole.ram), (self.gpus, whole.gpus)
-        return max((have / most for have, most in pairs if most > 0), default=0.0)
+        return max(
+            self.cpu / whole.cpu if whole.cpu > 0 else 0.0,
+            self.ram / whole.ram if whole.ram > 0 else 0.0,
+            self.gpus / whole.gpus if whole.gpus > 0 else 0.0,
+        )
 
 
 @lru_cache(maxsize=DEMANDS_KEPT)
@@ -117,6 +120,8 @@ class _OfGroup:
         return one
 
     def _next(self) -> Hashable:
+        if len(self._queues) == 1:
+            return next(iter(self._queues))
         return min(self._queues, key=lambda person: (self._held.get(person, 0.0), self._queues[person][0][0]))
 
 
@@ -135,9 +140,10 @@ def in_turn(
             waiting[one.group] = _OfGroup((held or {}).get(one.group, {}))
         waiting[one.group].add(place, one)
     used = {group: groups.get(group, Group()).used_h for group in waiting}
+    shares = {group: groups.get(group, Group()).share for group in waiting}
 
     def entry(group: Hashable) -> tuple[float, int, Hashable]:
-        return used[group] / groups.get(group, Group()).share, waiting[group].first, group
+        return used[group] / shares[group], waiting[group].first, group
 
     order, heap = [], [entry(group) for group in waiting]
     heapq.heapify(heap)

@@ -116,9 +116,8 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
         for pk, team, owner, text, _ in rows
         for holds, lasts_s in [demanded(text)]
     ]
-    used = used_of_share(groups)
-    whys = {pk: why(groups[key], used[key]) for pk, team, owner, *_ in rows for key in [key_of(team, owner)]}
-    return Order(tuple(in_turn(asking, groups, held)), whys)
+    whys = {key: why(groups[key], used) for key, used in used_of_share(groups).items()}
+    return Order(tuple(in_turn(asking, groups, held)), {one.key: whys[one.group] for one in asking})
 
 
 def capacity() -> Held:

@@ -275,13 +275,14 @@ class Place:
 
 def standing(rows: Iterable[Deployment]) -> dict[str, Place]:
     """Return the place of each queued deployment of `rows`, with a fixed number of queries for each node."""
-    queued = [row for row in rows if row.queued_at is not None and row.status == states.PREPARING]
+    queued = {row.pk: row for row in rows if row.queued_at is not None and row.status == states.PREPARING}
     found: dict[str, Place] = {}
-    for node_id in {row.orchestrator_id for row in queued}:
+    for node_id in {row.orchestrator_id for row in queued.values()}:
         order = order_of(node_id)
         for place, key in enumerate(order.keys, 1):
-            found[key] = Place(place, len(order.keys), order.whys.get(key, ARRIVAL))
-    return {row.pk: found[row.pk] for row in queued if row.pk in found}
+            if key in queued:
+                found[key] = Place(place, len(order.keys), order.whys.get(key, ARRIVAL))
+    return {key: found[key] for key in queued if key in found}
 
 
 def places(rows: Iterable[Deployment]) -> dict[str, tuple[int, int]]:

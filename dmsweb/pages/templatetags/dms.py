@@ -6,6 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from datetime import datetime
+from functools import cache
 from typing import Any
 
 from django import template
@@ -31,14 +32,19 @@ register = template.Library()
 LONG_ID = re.compile(r"\b(?:[0-9a-f]{64}|did:key:[1-9A-HJ-NP-Za-km-z]{20,}|12D3Koo[1-9A-HJ-NP-Za-km-z]{40,})")
 
 
+@cache
+def _sprite() -> str:
+    """Return the address of the icons. A list draws hundreds of them, and each look-up parses the address anew."""
+    return static("vendor/icons.svg")
+
+
 @register.simple_tag
 def icon(name: str, extra: str = "") -> SafeString:
     """Draw the icon `name` from the sprite. Screen readers skip it."""
-    sprite = static("vendor/icons.svg")
     return format_html(
         '<svg class="icon {}" aria-hidden="true" focusable="false"><use href="{}#{}"></use></svg>',
         extra,
-        sprite,
+        _sprite(),
         name,
     )
 
