@@ -204,7 +204,10 @@ class ResultSource(Protocol):
         """Yield an archive with one file or folder of the archive `path`, by its last name. KeyError: no such."""
 
     def awaited(self, allocation: Allocation) -> bool:
-        """Say whether the results are still on their way from another node or site."""
+        """Say whether the results are still on their way from another node or site.
+
+        Ask this before `path`. In the other order, an archive that arrives in between looks as if there were none.
+        """
 
 
 @dataclass

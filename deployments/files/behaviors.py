@@ -109,10 +109,13 @@ def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
     deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
     allocation = allocation_of(deployment, request.alloc_name)
     source = results_source()
+    # An orchestrator that has given this site up counts the allocation as ended before it has.
+    if allocation.status not in states.ALLOCATION_TERMINAL or source.awaited(allocation):
+        return ResultsResponse(awaited=True)
     path = source.path(allocation)
     left = results_left(allocation)
     if path is None:
-        return ResultsResponse(awaited=source.awaited(allocation), left_out=list(left.left_out))
+        return ResultsResponse(left_out=list(left.left_out))
     with path.open("rb") as file:
         status = os.fstat(file.fileno())
         data = os.pread(file.fileno(), request.size, request.offset)

@@ -120,6 +120,4 @@ class ResultsResponse(Message):
         description="The absolute path of each in the ensemble; empty if there was nothing.",
     )
     left_out: list[str] = Field([], alias="LeftOut", description="The missing files, in sentences.")
-    awaited: bool = Field(
-        False, alias="Awaited", description="It is still on its way to this site: ask later."
-    )
+    awaited: bool = Field(False, alias="Awaited", description="The site does not have it yet: ask later.")

@@ -27,9 +27,16 @@ def results_answer(allocation: Allocation, place: str, offset: int) -> HttpRespo
     may begin at `offset`.
     """
     source = results_source()
+    if source.awaited(allocation):
+        raise Refusal(
+            "results_awaited",
+            f"the results of {allocation} are still on their way to this site",
+            status=503,
+            hint="try again in a moment",
+        )
     path = source.path(allocation)
     if path is None:
-        raise _missing(allocation, awaited=source.awaited(allocation))
+        raise _missing(allocation)
     status = path.stat()
     read = _part(source, path, _absolute(allocation, place)) if place else _read(path, offset)
     response = StreamingHttpResponse(
@@ -67,14 +74,7 @@ def _read(path: Path, offset: int) -> Iterator[bytes]:
         yield from iter(partial(file.read, CHUNK_BYTES), b"")
 
 
-def _missing(allocation: Allocation, *, awaited: bool) -> Refusal:
-    if awaited:
-        return Refusal(
-            "results_awaited",
-            f"the results of {allocation} are still on their way to this site",
-            status=503,
-            hint="try again in a moment",
-        )
+def _missing(allocation: Allocation) -> Refusal:
     if not allocation.spec.get("results"):
         return Refusal(
             "no_results",

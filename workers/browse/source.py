@@ -26,9 +26,10 @@ def in_folder(folder: Path, command: Command) -> Terminal:
 
 def kept(allocation: Allocation, command: Command) -> Terminal:
     """Read the results that were kept at the end of an allocation."""
-    if path := results_of(allocation):
-        return Files(request(command, archive=str(path)), KEPT)
-    detail = f"{allocation} has ended and has left no results: its ensemble names them with `results`"
     if comes(allocation, timezone.now()):
         detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
+    elif path := results_of(allocation):
+        return Files(request(command, archive=str(path)), KEPT)
+    else:
+        detail = f"{allocation} has ended and has left no results: its ensemble names them with `results`"
     raise ExecutorError(Cause.GONE, detail)

@@ -60,8 +60,9 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
         with Archive(folder / f".{RESULTS}", alive) as archive:
             for path in wanted:
                 archive.add(executor, allocation.execution_id, posixpath.join(directory, path))
-        (folder / f".{RESULTS}").replace(folder / RESULTS)
+        # A reader that finds the archive needs its paths from the timeline.
         results_note(allocation, Left(archive.size, tuple(archive.places), tuple(archive.left_out)))
+        (folder / f".{RESULTS}").replace(folder / RESULTS)
         _drop_oldest(allocation)
     except (OSError, ExecutorError) as fault:
         logger.warning("storing the results of %s: %s", allocation.pk, fault)

@@ -50,13 +50,16 @@ class Found:
 
 
 class Source(Protocol):
-    """Another place with the results of an allocation. Both calls raise Refusal if it does not answer."""
+    """Another place with the results of an allocation. A call raises Refusal if it does not answer."""
 
     def find(self) -> Found:
         """Say what there is."""
 
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
         """Yield the archive from `offset` on."""
+
+    def note(self, found: Found) -> None:
+        """Make sure that the timeline says what there is."""
 
 
 class OfSite:
@@ -66,6 +69,7 @@ class OfSite:
         share = (
             Share.objects.filter(deployment=allocation.deployment_id, site=site).order_by("-epoch").first()
         )
+        self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
         self._behavior = path_at(allocation.deployment_id, "results")
         self._asked = {"Epoch": share.epoch if share else 0, "AllocName": str(allocation)}
@@ -92,6 +96,10 @@ class OfSite:
                     raise Refusal("results_changed", "the results changed on their way", status=409)
                 yield data
             offset = ends
+
+    def note(self, found: Found) -> None:
+        """Write what the other site has said on this site's timeline."""
+        results_note(self._allocation, Left(found.size, found.places, found.left_out))
 
     def _asks(self, wanted: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
         if self._peer is None:
@@ -122,6 +130,9 @@ class OfNode:
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
         """Yield the bytes as they come."""
         return self._pipe(offset)
+
+    def note(self, found: Found) -> None:
+        """Do nothing: the other node has written to the same timeline."""
 
     def _pipe(self, offset: int) -> Iterator[bytes]:
         told: list[bytes] = []
@@ -176,23 +187,25 @@ def fetch_if_due(allocation_id: str) -> None:
     site = site_of(row)
     try:
         demand_room()
-        found = _fetch(row, OfSite(row, site) if site else OfNode(row))
-        if site and found is not None:
-            results_note(row, Left(found.size, found.places, found.left_out))
+        _fetch(row, OfSite(row, site) if site else OfNode(row))
     except (Refusal, OSError) as fault:
         logger.info("the results of %s: %s", row.pk, fault)
 
 
-def _fetch(allocation: Allocation, source: Source) -> Found | None:
-    """Copy the archive. Return what there was; None if it is not there yet."""
+def _fetch(allocation: Allocation, source: Source) -> None:
+    """Copy the archive, if the source has it by now.
+
+    The archive gets its name last. Readers stop waiting then, and they need the paths from the timeline.
+    """
     found = source.find()
     if found.awaited:
-        return None
+        return
     folder = attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not found.version or found.size > NUMBERS.results_max_bytes + PART_BYTES:
+        source.note(found)
         (folder / OVER).touch()
-        return found
+        return
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:
         for data in source.read(found, file.tell()):
@@ -201,8 +214,8 @@ def _fetch(allocation: Allocation, source: Source) -> Found | None:
     if size != found.size:
         part.unlink()
         raise Refusal("results_changed", f"{size} of {found.size} bytes came", status=409)
+    source.note(found)
     part.replace(folder / RESULTS)
-    return found
 
 
 def due(now: datetime) -> list[str]:

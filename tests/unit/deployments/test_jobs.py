@@ -23,6 +23,8 @@ from deployments.bids.services import received_requests
 from deployments.bids.services.received_requests import request_answer
 from deployments.ensemble import parse_document
 from deployments.ensemble.parts import part_of
+from deployments.files.behaviors import allocation_results
+from deployments.files.messages import ResultsRequest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
 from deployments.remote import behaviors as behaviors_remote
 from deployments.remote.messages import BidRequestMessage
@@ -35,6 +37,7 @@ from deployments.remote.services.reports import (
     report_heard,
     report_lost,
 )
+from deployments.remote.services.routing import path_at
 from deployments.rules import states
 from deployments.services.advance import deployment_advance
 from deployments.services.stop import overdue_stop
@@ -206,6 +209,18 @@ def test_what_was_bid_is_committed_once_and_started_when_allocated(node: Node, o
         world.started(row)
     deployment_advance(job.pk)
     assert Deployment.objects.get().status == states.RUNNING
+
+
+def test_an_orchestrator_that_asks_too_early_for_results_is_told_to_wait(node: Node, other: Identity) -> None:
+    bid(node, other, tree())
+    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now())
+    deployment_advance(ID)
+    call = Call(other, node, timezone.now(), source="peer", path=path_at(ID, "results"))
+    asked = ResultsRequest.model_validate({"Epoch": 1, "AllocName": "here.two", "Bytes": 0})
+    assert allocation_results(call, asked).awaited
+    Allocation.objects.update(status=Allocation.Status.TERMINATED)
+    assert not allocation_results(call, asked).awaited
 
 
 def test_only_what_was_bid_is_committed(node: Node, other: Identity) -> None:

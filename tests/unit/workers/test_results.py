@@ -119,6 +119,7 @@ class There:
     def __init__(self, data: bytes) -> None:
         self.data = data
         self.asked: list[int] = []
+        self.noted: list[Found] = []
 
     def find(self) -> Found:
         return Found("17", len(self.data), ("/app/out",))
@@ -129,6 +130,9 @@ class There:
         if len(self.asked) < 3:
             raise Refusal("unreachable", "the connection broke", status=503)
 
+    def note(self, found: Found) -> None:
+        self.noted.append(found)
+
 
 def test_an_interrupted_copy_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "attempt_folder", lambda allocation, attempt: tmp_path)
@@ -137,5 +141,6 @@ def test_an_interrupted_copy_continues(tmp_path: Path, monkeypatch: pytest.Monke
         with pytest.raises(Refusal, match="broke"):
             remote._fetch(row, there)
         assert not (tmp_path / "results.tar").exists()
-    assert remote._fetch(row, there) == there.find()
+    remote._fetch(row, there)
+    assert there.noted == [there.find()]
     assert there.asked == [0, 4, 8] and (tmp_path / "results.tar").read_bytes() == there.data

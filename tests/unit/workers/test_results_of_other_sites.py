@@ -1,0 +1,99 @@
+"""Results on their way from another site: at every moment a reader gets all of them or is told to wait."""
+
+from __future__ import annotations
+
+import base64
+import io
+import tarfile
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from asgiref.sync import async_to_sync
+from django.db import connection
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.files.views import results_answer
+from deployments.models import Allocation
+from node.actors.rules.envelope import Envelope
+from tests.unit.workers.test_of_other_sites import Provider, here, row, there
+from workers.log.storage import RESULTS, attempt_folder
+from workers.remote.results import fetch_if_due
+
+__all__ = ["here", "row", "there"]
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+def archive_with(content: bytes) -> bytes:
+    made = io.BytesIO()
+    with tarfile.open(fileobj=made, mode="w") as tar:
+        entry = tarfile.TarInfo("work/out")
+        entry.size = len(content)
+        tar.addfile(entry, io.BytesIO(content))
+    return made.getvalue()
+
+
+@pytest.fixture
+def ended(row: Allocation, there: Provider) -> Allocation:
+    """The second attempt of an allocation has ended on the other site, and has left the file `out`."""
+    archive = archive_with(b"learned")
+
+    def answer(envelope: Envelope) -> dict[str, Any]:
+        asked: Any = envelope.payload()
+        data = base64.b64encode(archive[asked["Offset"] :][: asked["Bytes"]]).decode()
+        return {"Version": "1", "Bytes": len(archive), "Data": data, "Places": ["/work/out"]}
+
+    there.answer = answer
+    row.spec, row.status, row.attempt, row.ended_at = {"results": ["out"]}, "failed", 2, timezone.now()
+    row.save()
+    return row
+
+
+def read(allocation: Allocation) -> bytes | str:
+    """Return the content of `out`, or the code of the refusal."""
+    try:
+        answer: Any = results_answer(allocation, "out", 0)
+    except Refusal as refusal:
+        return refusal.code
+
+    async def body() -> bytes:
+        return b"".join([chunk async for chunk in answer])
+
+    with tarfile.open(fileobj=io.BytesIO(async_to_sync(body)())) as tar:
+        return tar.extractfile("out").read()
+
+
+def before_each_query(step: Callable[[], object]) -> Any:
+    """Let `step` happen before every query of a block, as another process could."""
+    busy: list[bool] = []
+
+    def wrapper(execute: Callable[..., Any], *query: Any) -> Any:
+        if not busy:
+            busy.append(True)
+            step()
+            busy.clear()
+        return execute(*query)
+
+    return connection.execute_wrapper(wrapper)
+
+
+def test_a_reader_waits_until_the_copy_is_whole(ended: Allocation) -> None:
+    seen = set()
+    with before_each_query(lambda: seen.add(read(ended))):
+        fetch_if_due(ended.pk)
+    assert seen == {"results_awaited"}
+    assert read(ended) == b"learned"
+
+
+def test_results_that_arrive_during_a_request_are_found(ended: Allocation) -> None:
+    with before_each_query(lambda: fetch_if_due(ended.pk)):
+        assert read(ended) == b"learned"
+
+
+def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> None:
+    attempt_folder(ended, 1).mkdir(parents=True)
+    (attempt_folder(ended, 1) / RESULTS).write_bytes(archive_with(b"outdated"))
+    assert read(ended) == "results_awaited"
+    fetch_if_due(ended.pk)
+    assert read(ended) == b"learned"
