@@ -169,6 +169,33 @@ def test_gossip_arrives_and_is_paced_so_that_nothing_is_lost():
         assert len(there.gossiped) == 180
 
 
+def test_publishing_fails_rather_than_loses_a_message_while_no_peer_takes_any(monkeypatch):
+    numbers = replace(NUMBERS, p2p_queue_max=16, p2p_publish_wait_s=0.3)
+    for module in ("host", "broadcasts.gossip"):
+        monkeypatch.setattr(f"workers.p2p.loop.{module}.NUMBERS", numbers)
+    made = noted(monkeypatch, main, "build_host")
+    with running() as make:
+        here = make()
+        there = make(bootstrap=(here.addresses[0],))
+        both_ready(here, there)
+        write, free = made[0].pubsub.write_msg, trio.Event()
+
+        async def congested(*args):
+            await free.wait()
+            return await write(*args)
+
+        monkeypatch.setattr(made[0].pubsub, "write_msg", congested)
+        published = []
+        with pytest.raises(Refusal, match="no peer takes messages"):  # noqa: PT012
+            for _ in range(20):
+                message = here.broadcast()
+                here.publish("/nunet/hello", message)
+                published.append(message)
+        here.within(free.set)
+        wait_for(lambda: len(there.gossiped) == len(published))
+        assert published and sorted(there.gossiped) == sorted(published)
+
+
 def test_the_routing_table_says_who_is_in_it_and_when_each_was_heard_of():
     with running() as make:
         here = make()

@@ -37,6 +37,7 @@ WAITING_MAX = 250
 THREADS = 4
 # For this long a peer's total score is kept if nothing new counts. It fades by about one percent in that time.
 POINTS_KEPT_S = 5.0
+BACKLOG_LOOK_S = 0.1
 
 
 class Waiting:
@@ -126,7 +127,13 @@ class Gossip:
         if wait_s > NUMBERS.p2p_publish_wait_s:
             bucket.give_back()
             raise Refusal("busy", f"{topic}: {wait_s:.0f} s of messages wait to be published", status=503)
+        given_up_at = trio.current_time() + NUMBERS.p2p_publish_wait_s
         await trio.sleep(wait_s)
+        # Half of each queue is left for the messages that this host passes on.
+        while self._pubsub.backlog(topic) >= NUMBERS.p2p_queue_max // 2:
+            if trio.current_time() > given_up_at:
+                raise Refusal("busy", f"{topic}: no peer takes messages now", status=503)
+            await trio.sleep(BACKLOG_LOOK_S)
         await self._pubsub.publish(topic, envelope)
         self.counts[topic, "published"] += 1
 
@@ -220,8 +227,6 @@ class Gossip:
     async def _read(self, topic: str, subscription: Any) -> None:
         while True:
             message = await subscription.get()
-            if bytes(message.from_id) == self._pubsub.my_id.to_bytes():
-                continue
             if not self._waiting.put(topic, bytes(message.data), str(_peer(message.from_id))):
                 self.counts[topic, "overtaken"] += 1
 

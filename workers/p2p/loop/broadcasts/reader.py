@@ -60,6 +60,11 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         self._watch = watch
         self._watching.set()
 
+    def backlog(self, topic: str) -> int:
+        """Return how many packets wait for the fastest peer of a topic. One slow peer must not hold up the others."""
+        peers = self.peer_topics.get(topic, ())
+        return min((len(self.peer_queues[peer]) for peer in peers if peer in self.peer_queues), default=0)
+
     async def stream_handler(self, stream: Any) -> None:
         """Read a peer's stream until it ends; reset it when the peer has too many."""
         who = str(stream.muxed_conn.peer_id)
@@ -162,9 +167,12 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
     async def push_msg(self, msg_forwarder: Any, msg: Any) -> None:
         """Judge a message, and pass it on when it is accepted."""
         me, watch = self.host.get_id(), self._watch
-        if msg_forwarder == me or watch is None:
-            await super().push_msg(msg_forwarder, msg)
+        if msg_forwarder == me:
+            # The library would verify the signature that it has just made.
+            self._mark_msg_seen(msg)
+            await self.router.publish(me, msg)
             return
+        assert watch is not None  # noqa: S101 - for the type checker: `stream_handler` has waited
         who, topics = str(msg_forwarder), list(msg.topicIDs)
         if not self._is_subscribed_to_msg(msg):
             watch.blamed(who, "topic")
