@@ -86,11 +86,15 @@ class Site:
         """The host's id."""
         return self.key.public.peer_id()
 
+    @functools.cached_property
+    def control(self) -> Control:
+        """The connections to the host, which a site's processes keep, too."""
+        return Control(self.folder / str(self.number))
+
     async def ask(self, what: str, body: bytes = b"", **more: Any) -> Any:
         """Ask the host, as another process of a site does."""
         question = {"ask": what, "timeout_s": 10.0} | more
-        control = Control(self.folder / str(self.number))
-        return (await trio.to_thread.run_sync(lambda: control.ask(question, body, timeout_s=10.0)))[0]
+        return (await trio.to_thread.run_sync(lambda: self.control.ask(question, body, timeout_s=10.0)))[0]
 
     async def states(self) -> dict[str, str]:
         """Return what it holds each member to be."""

@@ -17,7 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import Unreachable
 from workers.p2p.control import BODY_MAX_BYTES, GRACE_S, HEAD_MAX_BYTES, failure, packed
-from workers.p2p.rules.framing import FrameFault, frame_read
+from workers.p2p.rules.framing import FrameFault, ReadAhead, frame_read
 
 logger = logging.getLogger(__name__)
 Asked = Callable[[dict[str, Any], bytes], Awaitable[tuple[dict[str, Any], bytes]]]
@@ -43,12 +43,13 @@ async def serve(path: Path, asked: Asked, *, task_status: Any = trio.TASK_STATUS
 
 
 async def _speak(asked: Asked, stream: trio.SocketStream) -> None:
+    read = ReadAhead(stream.receive_some).read
     try:
         while True:
-            head = await frame_read(stream.receive_some, HEAD_MAX_BYTES)
+            head = await frame_read(read, HEAD_MAX_BYTES)
             if head is None:
                 return
-            body = await frame_read(stream.receive_some, BODY_MAX_BYTES)
+            body = await frame_read(read, BODY_MAX_BYTES)
             await stream.send_all(packed(*await _answer(json.loads(head), body or b"", asked)))
     except (OSError, trio.BrokenResourceError, FrameFault, ValueError) as fault:
         logger.debug("a process of this site went away: %s", fault)

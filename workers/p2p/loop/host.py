@@ -22,7 +22,9 @@ import multiaddr
 from libp2p import new_host
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pair
+from libp2p.io import trio as trio_io
 from libp2p.network.config import ConnectionConfig
+from libp2p.network.connection import swarm_connection
 from libp2p.pubsub import gossipsub as gossipsub_library
 from libp2p.pubsub import pubsub as pubsub_library
 from libp2p.pubsub.gossipsub import PROTOCOL_ID, PROTOCOL_ID_V11, PROTOCOL_ID_V12
@@ -36,13 +38,16 @@ from libp2p.stream_muxer import muxer_multistream
 from libp2p.stream_muxer.yamux import yamux
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
+from libp2p.transport.tcp import tcp
 
 from capabilities.rules.numbers import NUMBERS
 from node.network.admission import TOPICS
 from workers.p2p.loop.broadcasts.reader import PacedPubsub
 from workers.p2p.loop.broadcasts.router import Router, signed_record
+from workers.p2p.loop.connections.locks import EagerNetStream, EagerTcp
+from workers.p2p.loop.connections.negotiation import Negotiator
 from workers.p2p.loop.connections.peer_limits import LimitedYamux, set_limits
-from workers.p2p.loop.connections.streams import Stream
+from workers.p2p.loop.connections.streams import Stream, skip_stream_notices
 from workers.p2p.loop.dht import Routing
 from workers.p2p.loop.limits import connections_max
 from workers.p2p.rules.settings import Plan
@@ -51,6 +56,16 @@ HEARTBEAT_S = 1
 NEVER_S = 365 * 86_400.0
 # These libraries log the faults of peers as errors, although this host tries again.
 NOISY = ("libp2p", "aioquic", "quic", "zeroconf", "multiaddr")
+# The library uses what has these names in its modules, whatever the options say.
+REPLACED = (
+    (gossipsub_library, "env_to_send_in_RPC", signed_record),
+    (pubsub_library, "env_to_send_in_RPC", signed_record),
+    (muxer_multistream, "Yamux", LimitedYamux),
+    (yamux, "YamuxStream", Stream),
+    (swarm_connection, "NetStream", EagerNetStream),
+    (tcp, "TrioTCPStream", EagerTcp),
+    (trio_io, "TrioTCPStream", EagerTcp),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,16 +80,11 @@ class Parts:
 
 def build_host(plan: Plan) -> Parts:
     """Create the parts within a trio loop, without starting them."""
+    for module, name, ours in REPLACED:
+        setattr(module, name, ours)
     library: Any = pubsub_library
     library.RpcQueue = functools.partial(RpcQueue, NUMBERS.p2p_queue_max)
     library.SUBSCRIPTION_CHANNEL_SIZE = NUMBERS.p2p_queue_max
-    gossip: Any = gossipsub_library
-    gossip.env_to_send_in_RPC = library.env_to_send_in_RPC = signed_record
-    # The library uses the class with this name, whatever the options say.
-    muxers: Any = muxer_multistream
-    muxers.Yamux = LimitedYamux
-    streams: Any = yamux
-    streams.YamuxStream = Stream
     keys, connections = create_new_key_pair(plan.seed), connections_max()
     inbound = min(NUMBERS.p2p_connections_in_max, connections // 2)
     host: Any = new_host(
@@ -112,6 +122,8 @@ def build_host(plan: Plan) -> Parts:
     )
     host.get_network()._inbound_limiter.total_tokens = inbound + NUMBERS.p2p_connections_opening_max
     set_limits(host.get_network())
+    skip_stream_notices(host.get_network())
+    host.multiselect_client = Negotiator()
     router: Any = Router(
         protocols=[PROTOCOL_ID_V12, PROTOCOL_ID_V11, PROTOCOL_ID],
         degree=6,

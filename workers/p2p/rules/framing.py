@@ -6,6 +6,8 @@ from collections.abc import Awaitable, Callable
 
 LENGTH_BYTES = 8
 PART_BYTES = 65_536
+# A flood of tiny messages in so many bytes holds up other tasks for a few milliseconds at most.
+AHEAD_BYTES = 2_048
 
 
 class FrameFault(ValueError):
@@ -23,6 +25,21 @@ def length_of(head: bytes, most: int) -> int:
     if length > most:
         raise FrameFault(f"message too large: {length} bytes, at most {most}")
     return length
+
+
+class ReadAhead:
+    """Reads more than it is asked for, so that a length and its message need one system call."""
+
+    def __init__(self, read: Callable[[int], Awaitable[bytes]]) -> None:
+        self._read = read
+        self._ahead = b""
+
+    async def read(self, most: int) -> bytes:
+        """Return up to `most` bytes, at once if some have been read ahead; no bytes at the end."""
+        if most and not self._ahead:
+            self._ahead = await self._read(max(most, AHEAD_BYTES))
+        data, self._ahead = self._ahead[:most], self._ahead[most:]
+        return data
 
 
 async def frame_read(read: Callable[[int], Awaitable[bytes]], most: int) -> bytes | None:
