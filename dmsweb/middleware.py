@@ -6,7 +6,7 @@ import uuid
 from collections.abc import Callable
 
 from django.contrib.messages.middleware import MessageMiddleware
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
 from django.shortcuts import render
 
 from capabilities.rules.full_disk import disk_full
@@ -76,7 +76,15 @@ class RefusedMiddleware:
         self.get_response = get_response
 
     def __call__(self, request: HttpRequest) -> HttpResponse:
-        return self.get_response(request)
+        """Explain a GET of an address that takes only forms. Django leaves that page empty."""
+        response = self.get_response(request)
+        if (
+            response.status_code == 405
+            and request.method == "GET"
+            and isinstance(response, HttpResponseNotAllowed)
+        ):
+            response.content = render(request, "405.html").content
+        return response
 
     def process_exception(self, request: HttpRequest, error: Exception) -> HttpResponse | None:
         """Answer a refusal with a page, or with a problem document if the client accepts no HTML."""

@@ -127,7 +127,8 @@ def test_looking_at_deployments_takes_what_rest_asks_for(people):
 def test_writes_take_only_post(people):
     deployment = people.deploy("bob")
     client = people.client("bob")
-    assert client.get(f"/deployments/{deployment.pk}/shutdown/").status_code == 405
+    opened = client.get(f"/deployments/{deployment.pk}/shutdown/")
+    assert opened.status_code == 405 and b"This address belongs to a button" in opened.content
     assert client.post("/deployments/").status_code == 405
     assert client.get(f"/nodes/{people.node.pk}/offboard/").status_code == 405
 
