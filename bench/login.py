@@ -1,7 +1,7 @@
 """`login`: 50 attempts to log in each second from 50 addresses, and how long others wait for a page meanwhile.
 
 Quiet windows and windows with attempts take turns, so that what else the machine does falls on both alike; pages are
-measured in one process, attempts come from another. In each window somebody who knows her password logs in, too.
+measured in one process, attempts come from another. In each window somebody who knows their password logs in, too.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ PAGES_PER_S = 8
 PAGE = "/"
 # The status page's p95 at most doubles.
 BAR = 2.0
-# At the first try; while the fifty are as new as she is, she may hear 429 like them.
+# The part of these logins that succeeds at the first try: at first, they may get 429 like the fifty addresses.
 OTHERS_LET_IN = 8.0
 TOO_MANY, SERVER_FAULT, FOUND = 429, 500, 302
 OTHERS = FIRST + ADDRESSES

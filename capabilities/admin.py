@@ -103,10 +103,16 @@ class ContextAdmin(ReadOnlyAdmin):
 class TokenAdmin(ReadOnlyAdmin):
     """Issued capability tokens."""
 
-    list_display = ["owner", "action", "capabilities", "expires_at", "revoked_at"]
+    list_display = ["owner", "action", "paths", "expires_at", "revoked_at"]
     list_filter = ["action"]
     list_select_related = ["owner"]
     search_fields = ["subject", "issuer", "owner__name"]
+
+    @admin.display(description="capabilities")
+    def paths(self, token: Token) -> str:
+        """Return the first paths of a token, and the number of the others."""
+        shown, more = ", ".join(token.capabilities[:3]), len(token.capabilities) - 3
+        return f"{shown} and {more} more" if more > 0 else shown
 
 
 @admin.register(AuditSeal)

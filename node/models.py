@@ -270,6 +270,7 @@ class ForeignContainer(models.Model):
     seen_at = models.DateTimeField(default=timezone.now)
 
     class Meta:
+        verbose_name = "external container"
         ordering = ["node", "name"]
         constraints = [
             models.UniqueConstraint(
@@ -320,6 +321,9 @@ class LoggerSettings(Recorded):
     )
     version = models.PositiveIntegerField(default=1, editable=False, help_text="Raised by each change.")
     updated_at = models.DateTimeField(auto_now=True)
+
+    class Meta:
+        verbose_name_plural = "logger settings"
 
     def __str__(self) -> str:
         return f"logging of {self.node}"

@@ -14,8 +14,11 @@ WANTED = 5
 
 @dataclass(frozen=True, slots=True)
 class Sybils:
-    """What came of it. `old`: the part of all bids that was hers, with ids from before; `drawn`: of the ids made for a
-    request, how many its first wave draws, on average; `counted`: how many of all their bids counted."""
+    """The attacker's success.
+
+    `old`: the part of all bids that came from the attacker's older ids. `drawn`: the mean number of new ids that the
+    first wave of a request draws. `counted`: the number of bids of new ids that counted.
+    """
 
     old: float
     drawn: float
@@ -23,11 +26,11 @@ class Sybils:
 
 
 def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -> Sybils:
-    """Make requests in a network of `honest` sites and `old` ids of hers; for each she makes `made` new ids at once."""
+    """Send requests to `honest` sites and `old` ids of an attacker, who makes `made` new ids for each request."""
     chance = random.Random(seed)
     names = [f"site {number}" for number in range(honest + old)]
     mesh = Mesh(len(names), chance)
-    bids, hers, drawn, counted = 0, 0, 0, 0
+    bids, taken, drawn, counted = 0, 0, 0, 0
     for number in range(requests):
         request = f"request {seed} {number}"
         times = mesh.arrivals(chance.randrange(honest), chance)
@@ -41,10 +44,10 @@ def sybils(honest: int, old: int, made: int, seed: int, *, requests: int = 40) -
             known=len(names),
         )
         bids += len(found.bidders)
-        hers += sum(bidder >= honest for bidder in found.bidders)
+        taken += sum(bidder >= honest for bidder in found.bidders)
         wave = begin(WANTED, len(names)).wave
         fresh = [name for name in (f"{request} {one}" for one in range(made)) if wave.asks(request, name)]
         drawn += len(fresh)
-        # She hears of the request first, and they are members a moment later.
+        # The attacker hears of the request first, and the new ids are members a moment later.
         counted += sum(not entitled(request, name, wave, known_since=0.1, asked_at=0.0) for name in fresh)
-    return Sybils(hers / bids, drawn / requests, counted)
+    return Sybils(taken / bids, drawn / requests, counted)

@@ -67,7 +67,7 @@ class BundleRequest(Message):
 
 
 class BundleResponse(Message):
-    """The entry that the site has: a file or a folder, the number of its entries, and the size of its files."""
+    """An upload that the site has: whether it is a file or a folder, its number of entries, and its size."""
 
     bundle: str = Field(alias="Bundle")
     type: str = Field(alias="Type")

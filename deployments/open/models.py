@@ -41,6 +41,7 @@ class WebAddress(models.Model):
     )
 
     class Meta:
+        verbose_name_plural = "web addresses"
         ordering = ["name"]
         constraints = [
             models.UniqueConstraint(

@@ -58,5 +58,8 @@ class AllocationSecrets(models.Model):
     )
     sealed = models.BinaryField()
 
+    class Meta:
+        verbose_name_plural = "allocation secrets"
+
     def __str__(self) -> str:
         return f"secrets of {self.allocation_id}"

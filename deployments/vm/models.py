@@ -48,6 +48,7 @@ class VmImage(Recorded):
     created_at = models.DateTimeField(default=timezone.now)
 
     class Meta:
+        verbose_name = "VM image"
         ordering = ["name"]
 
     def __str__(self) -> str:

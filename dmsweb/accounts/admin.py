@@ -24,6 +24,7 @@ from capabilities.people.models import (
     Team,
     TeamMembership,
 )
+from capabilities.people.rules import BUILT_IN
 from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
 from dmsweb.accounts.token.services import token_revoke
 
@@ -164,8 +165,14 @@ class ApiTokenAdmin(ReadOnlyAdmin):
 class RoleAdmin(ReadOnlyAdmin):
     """Roles. `./dms role` and the page People change them."""
 
-    list_display = ["name", "title", "built_in", "created_at"]
+    list_display = ["name", "description", "built_in", "created_at"]
     search_fields = ["name"]
+    fields = ["name", "description", "capabilities", "built_in"]
+
+    @admin.display
+    def description(self, role: Role) -> str:
+        """Return the sentence that the page People shows about the role."""
+        return BUILT_IN[role.name].shown if role.name in BUILT_IN else role.title
 
 
 @admin.register(RoleHolding)

@@ -88,6 +88,7 @@ class ApiToken(AbstractAuthToken):  # type: ignore[misc]
     objects = AuthTokenManager.from_queryset(RecordedRows)()
 
     class Meta:
+        verbose_name = "API token"
         ordering = ["-created"]
 
     def __str__(self) -> str:

@@ -163,7 +163,7 @@ class Outgoing(models.Model):
     ended_at = models.DateTimeField(null=True, blank=True, editable=False, help_text="When it was given up.")
 
     class Meta:
-        verbose_name_plural = "outgoing"
+        verbose_name_plural = "outgoing messages"
         constraints = [models.UniqueConstraint(fields=["peer", "key"], name="outgoing_once")]
 
     def __str__(self) -> str:

@@ -23,7 +23,7 @@ RAISE: Final = "delete files, or deploy it again with a larger resources.disk.si
 
 
 def room_in(allocation: Allocation) -> Room:
-    """Return the room in an allocation: beyond its disk limit it would end. Its use is as last measured."""
+    """Return how many bytes an allocation may still write, by its disk limit and its last measured use."""
     allocation = Allocation.objects.select_related("node").get(pk=allocation.pk)  # with its long column
     granted = Resources.parse(allocation.spec["granted"])
     most = most_of(allocation, allocation_of(allocation.name, allocation.spec), granted).disk_bytes

@@ -100,7 +100,7 @@ class CarriedTransport(asyncio.Transport):
         self._reading = False
 
     def resume_reading(self) -> None:
-        """Let the protocol have what has arrived meanwhile."""
+        """Pass the bytes that arrived during the pause to the protocol."""
         if not self._reading:
             self._reading = True
             asyncio.get_running_loop().call_soon(self._pass_on)

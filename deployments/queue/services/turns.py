@@ -101,7 +101,7 @@ class Turns:
     def whom(self, ahead: Sequence[str], reader: Identity | None, team_id: int | None = None) -> str:
         """Return for whom resources are kept, and what the first of them waits for.
 
-        `reader` gets only the names of deployments that he may see; None is another site. If the text is for a
+        `reader` gets only the names of deployments that they may see; None is another site. If the text is for a
         deployment of a team, all its members read it.
         """
         if not ahead:

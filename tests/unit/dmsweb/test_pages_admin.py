@@ -173,3 +173,8 @@ def test_accounts_are_shut_out_and_get_passwords_through_the_door_alone(people):
     after = type(bob).objects.get(pk=bob.pk)
     assert (after.last_name, after.username, after.email) == ("Example", "bob", "")
     assert (after.is_active, after.password) == (True, bob.password)
+
+
+def test_the_names_of_tables_are_spelled_as_words():
+    names = [str(model._meta.verbose_name_plural) for model in admin.site._registry]
+    assert [name for name in names if re.search(r"(sss|[^s]ss|[^aeiou]ys)$|\b(api|vm)\b", name)] == []
