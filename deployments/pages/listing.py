@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from typing import Any
 
 from django.core.paginator import Page
-from django.db.models import Case, CharField, Count, F, Q, QuerySet, Value, When
+from django.db.models import Count, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
-from deployments.models import UNLISTED, Allocation, Deployment, Share
+from deployments.models import Allocation, Deployment, Share
 from deployments.queue.services.queue import places as queue_places
 from deployments.rules import outcomes
 from deployments.selectors import needed_by, visible_to
@@ -19,6 +21,10 @@ from node.peers.selectors.names import SiteNames
 
 PAGE_ROWS = 50
 PLACES_SHOWN = 3
+COLUMNS_READ = (
+    *("name", "status", "outcome", "reason", "stop_wanted", "demand", "site", "orchestrator_id"),
+    *("created_at", "queued_at", "running_at", "owner__name", "owner__did"),
+)
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
 ORCHESTRATED = {"here": "Orchestrated here", "jobs": "Jobs of other sites"}
@@ -28,6 +34,10 @@ DEFAULT_SORT = "-created"
 QUEUED = "queued"
 # The status Completed covers several outcomes. People see these instead of it.
 ENDS = (outcomes.STOPPED, outcomes.CANCELLED, outcomes.UNCONFIRMED)
+SHOWN_APART: dict[str, tuple[str, ...]] = {
+    Deployment.Status.PREPARING: (QUEUED,),
+    Deployment.Status.COMPLETED: ENDS,
+}
 SHOWN_STATES = (QUEUED, *Deployment.Status.values, *ENDS)
 
 # No field is longer than this, and databases refuse patterns of about 50 kB.
@@ -139,8 +149,8 @@ def _place(node: str, site: str) -> str:
 
 
 def light(rows: QuerySet[Deployment]) -> QuerySet[Deployment]:
-    """Join the owner, which every list shows, and omit the long documents, which none shows."""
-    return rows.select_related("owner").defer(*UNLISTED)
+    """Read only the columns that a `Row` and its template need."""
+    return rows.select_related("owner").only(*COLUMNS_READ)
 
 
 def _waiting() -> Q:
@@ -153,14 +163,16 @@ def _ended() -> Q:
 
 def _totals(rows: QuerySet[Deployment]) -> dict[str, int]:
     """Return the number of deployments in each state that people see."""
-    shown = Case(
-        When(_waiting(), then=Value(QUEUED)),
-        When(_ended(), then=F("outcome")),
-        default=F("status"),
-        output_field=CharField(),
+    # An index has the rows in the order of their status. Grouping by anything else would sort all of them.
+    ends = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
+    lines: Iterable[Any] = (
+        rows.order_by().values("status").annotate(count=Count("*"), **{QUEUED: Count("queued_at")}, **ends)
     )
-    lines = rows.order_by().annotate(word=shown).values("word").annotate(count=Count("pk"))
-    return {line["word"]: line["count"] for line in lines}
+    totals: Counter[str] = Counter()
+    for line in lines:
+        apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
+        totals.update({line["status"]: line["count"] - sum(apart.values()), **apart})
+    return dict(+totals)
 
 
 def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
@@ -172,7 +184,7 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
     if search:
         rows = rows.filter(Q(name__icontains=search) | Q(id__startswith=search.lower()))
     if owner:
-        rows = rows.filter(Q(owner__name__icontains=owner) | Q(owner__did=owner))
+        rows = rows.filter(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
     if site in ORCHESTRATED:
         rows = rows.filter(site="") if site == "here" else rows.exclude(site="")
     totals = _totals(rows)

@@ -65,7 +65,9 @@ class CheckedFilters(DjangoFilterBackend):  # type: ignore[misc]
 
     def filter_queryset(self, request: Request, queryset: QuerySet[Any], view: Any) -> QuerySet[Any]:
         """Return the matching rows. Raises Refusal."""
-        filters = self.get_filterset(request, queryset, view)
+        # The library makes a class and a form for each request, which takes longer than most queries.
+        unfiltered = {"limit", "offset", "ordering", "search"}.issuperset(request.query_params)
+        filters = None if unfiltered else self.get_filterset(request, queryset, view)
         if filters is None:
             return queryset
         if not filters.is_valid():

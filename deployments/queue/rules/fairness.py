@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from node.machine.rules.resources import Resources
 
@@ -82,8 +82,7 @@ class Group:
     share: float = USUAL_SHARE
 
 
-@dataclass(frozen=True, slots=True)
-class Asking:
+class Asking(NamedTuple):
     """A deployment in the queue. `part`: the part of the site that it needs; `lasts_s`: its longest time, if known."""
 
     key: str

@@ -10,7 +10,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet, Sum, TextField
+from django.db.models import Count, Q, QuerySet, Sum, TextField
 from django.db.models.functions import Cast
 from django.utils import timezone
 
@@ -92,9 +92,24 @@ class Order:
 
 
 @Repeated
-def _waiting(node_id: UUID) -> QuerySet[Deployment, tuple[str, int | None, int, str, datetime]]:
+def _waiting(node_id: UUID) -> QuerySet[Deployment, tuple[str, int | None, int, str]]:
     rows = Deployment.objects.filter(in_queue(), orchestrator_id=node_id).order_by("created_at", "pk")
-    return rows.values_list("pk", "team_id", "owner_id", DEMAND, "created_at")[: NUMBERS.queue_max]
+    return rows.values_list("pk", "team_id", "owner_id", DEMAND)[: NUMBERS.queue_max]
+
+
+@Repeated
+def _before(node_id: UUID, created_at: datetime, key: str) -> QuerySet[Deployment, str]:
+    """Return the waiting deployments that have arrived before a given one."""
+    earlier = Q(created_at__lt=created_at) | Q(created_at=created_at, pk__lt=key)
+    rows = Deployment.objects.filter(in_queue(), earlier, orchestrator_id=node_id).order_by()
+    return rows.values_list("pk", flat=True)[: NUMBERS.queue_max]
+
+
+@Repeated
+def _holding() -> QuerySet[Deployment, tuple[int | None, int, str, int]]:
+    """Return how many deployments with each demand each person has running. Most demands repeat."""
+    rows = Deployment.objects.filter(status__in=HOLDING, stop_wanted=False).order_by()
+    return rows.values_list("team_id", "owner_id", DEMAND).annotate(count=Count("*"))
 
 
 def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
@@ -104,18 +119,16 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
     """
     rows = _waiting(node_id)
     if also is not None and all(row[0] != also.pk for row in rows):
-        rows.append((also.pk, also.team_id, also.owner_id, json.dumps(also.demand), also.created_at))
-        rows.sort(key=lambda row: (row[4], row[0]))
-    if len({owner for _, _, owner, *_ in rows}) < 2 and len({team for _, team, *_ in rows}) < 2:
+        place = len(_before(node_id, also.created_at, also.pk)) if rows else 0
+        rows.insert(place, (also.pk, also.team_id, also.owner_id, json.dumps(also.demand)))
+    askers = {(team, owner): key_of(team, owner) for team, owner in {row[1:3] for row in rows}}
+    if len(askers) < 2:
         return Order(tuple(row[0] for row in rows), {})
     whole = capacity()
     held = held_now(whole)
-    groups = groups_of(whole, held, {key_of(team, owner) for _, team, owner, *_ in rows})
-    asking = [
-        Asking(pk, key_of(team, owner), owner, holds.part_of(whole), lasts_s)
-        for pk, team, owner, text, _ in rows
-        for holds, lasts_s in [demanded(text)]
-    ]
+    groups = groups_of(whole, held, set(askers.values()))
+    needs = {text: (demanded(text)[0].part_of(whole), demanded(text)[1]) for text in {row[3] for row in rows}}
+    asking = [Asking(pk, askers[team, owner], owner, *needs[text]) for pk, team, owner, text in rows]
     whys = {key: why(groups[key], used) for key, used in used_of_share(groups).items()}
     return Order(tuple(in_turn(asking, groups, held)), {one.key: whys[one.group] for one in asking})
 
@@ -133,10 +146,9 @@ def capacity() -> Held:
 def held_now(whole: Held) -> dict[Key, dict[int, float]]:
     """Return the part of the site that each person of each group holds now."""
     held: dict[Key, dict[int, float]] = {}
-    running = Deployment.objects.filter(status__in=HOLDING, stop_wanted=False).order_by()
-    for team, owner, text in running.values_list("team_id", "owner_id", DEMAND):
+    for team, owner, text, count in _holding():
         of_group = held.setdefault(key_of(team, owner), {})
-        of_group[owner] = of_group.get(owner, 0.0) + demanded(text)[0].part_of(whole)
+        of_group[owner] = of_group.get(owner, 0.0) + count * demanded(text)[0].part_of(whole)
     return held
 
 

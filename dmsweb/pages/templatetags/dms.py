@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Mapping
 from datetime import datetime
-from functools import cache
+from functools import lru_cache
 from typing import Any
 
 from django import template
@@ -29,22 +29,19 @@ from node.pages.rules.meters import Meter
 from node.pages.rules.states import STATES, state_of
 
 register = template.Library()
+# A list draws the same icons and badges hundreds of times.
+DRAWINGS_KEPT = 1_000
 LONG_ID = re.compile(r"\b(?:[0-9a-f]{64}|did:key:[1-9A-HJ-NP-Za-km-z]{20,}|12D3Koo[1-9A-HJ-NP-Za-km-z]{40,})")
 
 
-@cache
-def _sprite() -> str:
-    """Return the address of the icons. A list draws hundreds of them, and each look-up parses the address anew."""
-    return static("vendor/icons.svg")
-
-
 @register.simple_tag
+@lru_cache(maxsize=DRAWINGS_KEPT)
 def icon(name: str, extra: str = "") -> SafeString:
     """Draw the icon `name` from the sprite. Screen readers skip it."""
     return format_html(
         '<svg class="icon {}" aria-hidden="true" focusable="false"><use href="{}#{}"></use></svg>',
         extra,
-        _sprite(),
+        static("vendor/icons.svg"),
         name,
     )
 
@@ -87,6 +84,7 @@ def team_groups(context: dict[str, Any]) -> str:
 
 
 @register.simple_tag
+@lru_cache(maxsize=DRAWINGS_KEPT)
 def badge(name: str, detail: str = "", before: str = "") -> SafeString:
     """Draw a state with its word, icon and colour."""
     state = state_of(str(name))

@@ -25,7 +25,7 @@ from deployments.queue.rules.fairness import (
     used_of_share,
     why,
 )
-from deployments.queue.services.fairness import share_set, use_count
+from deployments.queue.services.fairness import capacity, held_now, order_of, share_set, use_count
 from deployments.queue.services.queue import places, standing
 from deployments.services.advance import deployment_advance
 from deployments.usage.rules import hour_of
@@ -176,6 +176,21 @@ def test_the_queue_follows_use_and_shares(node: Node) -> None:
     assert "lab/vision has used 7" in told[second.pk].why
     share_set(alice, 10)
     assert places([first, second, third])[first.pk] == (1, 3)
+
+
+def test_a_deployment_that_does_not_wait_yet_gets_the_place_of_its_arrival(node: Node) -> None:
+    alice = world.make_owner("alice")
+    waits(node, alice)
+    first, between, last = waits(node, alice), world.submit(node, alice, sized(2)), waits(node, alice)
+    assert order_of(node.pk).keys == (first.pk, last.pk)
+    assert order_of(node.pk, between).keys == (first.pk, between.pk, last.pk)
+
+
+def test_equal_deployments_each_count_as_held(node: Node) -> None:
+    alice = world.make_owner("alice")
+    for _ in range(2):
+        deployment_advance(world.submit(node, alice, sized(1)).pk)
+    assert held_now(capacity()) == {(None, alice.pk): {alice.pk: pytest.approx(1.0)}}
 
 
 def test_hours_count_once_and_fade(node: Node) -> None:

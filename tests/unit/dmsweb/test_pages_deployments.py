@@ -38,6 +38,13 @@ def test_an_empty_list_teaches(people):
     assert b"Nothing matches" in people.client("bob").get("/deployments/?q=zzz").content
 
 
+def test_the_totals_tell_the_ends_apart(people):
+    for outcome in ("completed", "stopped", "stopped"):
+        Deployment.objects.filter(pk=people.deploy("bob").pk).update(status="Completed", outcome=outcome)
+    totals = people.client("bob").get("/deployments/").context["listing"].totals
+    assert totals == {"Completed": 1, "stopped": 2}
+
+
 def test_the_list_filters_sorts_and_totals(people):
     for status in ("Running", "Running", "Failed"):
         people.deploy("bob", status=status)
