@@ -8,6 +8,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -45,9 +46,17 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def fill(disk: Path, leave: int) -> Path:
     """Fill the disk but for `leave` bytes; return the file that does it."""
     filler = disk / "filler"
-    with filler.open("ab") as file:
+
+    def filled() -> bool:
         state = os.statvfs(disk)
-        os.posix_fallocate(file.fileno(), file.tell(), max(1, state.f_bavail * state.f_frsize - leave))
+        spare = state.f_bavail * state.f_frsize - leave
+        if spare > 0:
+            # The site writes, too, and may have taken some of the room since it was measured.
+            with filler.open("ab") as file, suppress(OSError):
+                os.posix_fallocate(file.fileno(), file.tell(), spare)
+        return spare <= 0
+
+    wait_for(filled, what="a full disk")
     return filler
 
 
