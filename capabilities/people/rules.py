@@ -143,6 +143,11 @@ BUILT_IN: dict[str, BuiltIn] = {
 }
 
 
+def description_of(name: str, title: str) -> str:
+    """Return the sentence that pages show about a role: today's words if it is built in, otherwise its title."""
+    return BUILT_IN[name].shown if name in BUILT_IN else title
+
+
 def normal(paths: Iterable[str]) -> tuple[str, ...]:
     """Return the sorted paths without duplicates and without those that another one implies."""
     wanted = sorted({path.strip() for path in paths})

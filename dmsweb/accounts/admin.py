@@ -24,7 +24,7 @@ from capabilities.people.models import (
     Team,
     TeamMembership,
 )
-from capabilities.people.rules import BUILT_IN
+from capabilities.people.rules import description_of
 from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
 from dmsweb.accounts.token.services import token_revoke
 
@@ -167,12 +167,17 @@ class RoleAdmin(ReadOnlyAdmin):
 
     list_display = ["name", "description", "built_in", "created_at"]
     search_fields = ["name"]
-    fields = ["name", "description", "capabilities", "built_in"]
+    fields = ["name", "description", "paths", "built_in"]
 
     @admin.display
     def description(self, role: Role) -> str:
         """Return the sentence that the page People shows about the role."""
-        return BUILT_IN[role.name].shown if role.name in BUILT_IN else role.title
+        return description_of(role.name, role.title)
+
+    @admin.display(description="capabilities")
+    def paths(self, role: Role) -> str:
+        """Return the paths of the role. The admin shows each on a line of its own."""
+        return "\n".join(role.capabilities)
 
 
 @admin.register(RoleHolding)

@@ -13,7 +13,7 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.models import Membership
-from capabilities.people.rules import BUILT_IN
+from capabilities.people.rules import description_of
 from capabilities.people.services import MANAGERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
@@ -105,7 +105,7 @@ def _people(request: HttpRequest, invited: str = "") -> HttpResponse:
         "invitations": _listed(request, INVITATIONS, "Invitations"),
         "users": _listed(request, LIST, "Users"),
         "roles": [
-            role | {"Title": BUILT_IN[role["Name"]].shown} if role["Name"] in BUILT_IN else role
+            role | {"Title": description_of(role["Name"], role["Title"])}
             for role in _listed(request, ROLES, "Roles")
         ],
         "role_names": [role.name for role in roles()],

@@ -14,7 +14,7 @@ from django.contrib import admin
 from django.urls import NoReverseMatch, reverse
 
 from capabilities.admin import ReadOnlyAdmin
-from capabilities.models import AuditEntry
+from capabilities.models import AuditEntry, Role
 from deployments.models import Deployment, QueueGroup
 from deployments.services.advance import deployment_advance
 from dmsweb.accounts.models import ApiToken
@@ -49,7 +49,7 @@ def test_every_model_is_in_the_admin(model, people):
 
 
 def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
-    """An address, a provider or a second factor of somebody else would be a way into her account."""
+    """An address, a provider or a second factor of somebody else would be a way into their account."""
     others = {model: shown for model, shown in admin.site._registry.items() if model not in MODELS}
     assert {EmailAddress, SocialAccount, Authenticator, UserSession} <= set(others)
     assert all(isinstance(shown, ReadOnlyAdmin) for shown in others.values())
@@ -178,3 +178,10 @@ def test_accounts_are_shut_out_and_get_passwords_through_the_door_alone(people):
 def test_the_names_of_tables_are_spelled_as_words():
     names = [str(model._meta.verbose_name_plural) for model in admin.site._registry]
     assert [name for name in names if re.search(r"(sss|[^s]ss|[^aeiou]ys)$|\b(api|vm)\b", name)] == []
+
+
+def test_a_role_shows_each_of_its_paths_on_a_line(people):
+    role = Role.objects.create(name="drainer", title="Drains.", capabilities=["/dms/node/drain", "/public"])
+    page = people.client("alice").get(reverse("admin:capabilities_role_change", args=[role.pk])).text
+    assert "/dms/node/drain<br>/public" in page
+    assert "Drains." in page
