@@ -78,11 +78,7 @@ class RefusedMiddleware:
     def __call__(self, request: HttpRequest) -> HttpResponse:
         """Explain a GET of an address that takes only forms. Django leaves that page empty."""
         response = self.get_response(request)
-        if (
-            response.status_code == 405
-            and request.method == "GET"
-            and isinstance(response, HttpResponseNotAllowed)
-        ):
+        if request.method == "GET" and isinstance(response, HttpResponseNotAllowed):
             response.content = render(request, "405.html").content
         return response
 
