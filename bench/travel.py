@@ -11,6 +11,7 @@ import os
 import shutil
 import socket
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
@@ -25,6 +26,7 @@ from dmsweb.home import Home
 
 LARGE_BYTES, SMALL_FILES, SMALL_BYTES, FOLDERS = 1 << 30, 100_000, 1_000, 1_000
 ROUNDS = 2
+WARM_BYTES = 2 * LARGE_BYTES
 
 
 def measured(site: BenchSite, folder: Path) -> list[Result]:
@@ -54,9 +56,21 @@ def measured(site: BenchSite, folder: Path) -> list[Result]:
 
 
 def _seconds(work: Callable[[], object]) -> float:
+    _warm()
     began = time.perf_counter()
     work()
     return time.perf_counter() - began
+
+
+def _warm() -> None:
+    """Use and free page cache, so that both sides of a comparison begin with memory that the machine really has.
+
+    A virtual machine may return free memory to its host. The side that touches it next takes up to twice as long.
+    """
+    block = bytes(1 << 20)
+    with tempfile.TemporaryFile() as file:
+        for _ in range(WARM_BYTES >> 20):
+            file.write(block)
 
 
 def _large(folder: Path) -> None:
