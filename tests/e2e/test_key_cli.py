@@ -60,7 +60,7 @@ def test_a_key_is_made_shown_and_deleted(tmp_path: Path) -> None:
 def test_keys_come_from_hex_and_from_another_keystore(tmp_path: Path) -> None:
     home, other = (
         Site(tmp_path / "home"),
-        Site(tmp_path / "other", {"DMS_PASSPHRASE": "a passphrase of hers"}),
+        Site(tmp_path / "other", {"DMS_PASSPHRASE": "the passphrase of carol"}),
     )
     seed, did = ZEROS
     assert key(home, "import", "zeros", "-", stdin=f"0x{seed}\n")["did"] == did
@@ -70,15 +70,15 @@ def test_keys_come_from_hex_and_from_another_keystore(tmp_path: Path) -> None:
     assert key(home, "import", "coin", "-", stdin=seed, code=1)["title"] == "key exists"
     assert key(home, "did", "coin")["did"] == SECP256K1[1]
 
-    hers = key(other, "new", "carol")
-    assert "DMS_IMPORT_PASSPHRASE" in key(home, "import", "carol", hers["file"], code=2)["detail"]
+    carol = key(other, "new", "carol")
+    assert "DMS_IMPORT_PASSPHRASE" in key(home, "import", "carol", carol["file"], code=2)["detail"]
     home.environment = {"DMS_IMPORT_PASSPHRASE": "something else"}
-    assert key(home, "import", "carol", hers["file"], code=1)["title"] == "keystore mac"
-    home.environment = {"DMS_IMPORT_PASSPHRASE": "a passphrase of hers"}
-    assert key(home, "import", "carol", hers["file"])["did"] == hers["did"]
+    assert key(home, "import", "carol", carol["file"], code=1)["title"] == "keystore mac"
+    home.environment = {"DMS_IMPORT_PASSPHRASE": "the passphrase of carol"}
+    assert key(home, "import", "carol", carol["file"])["did"] == carol["did"]
     # From then on it is under the passphrase of this home.
     home.environment = {}
-    assert key(home, "did", "carol")["did"] == hers["did"]
+    assert key(home, "did", "carol")["did"] == carol["did"]
     assert listed(home) == ["carol", "coin", "zeros"]
 
 

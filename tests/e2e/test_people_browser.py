@@ -90,14 +90,14 @@ def test_sign_up_by_invitation_and_a_refusal_that_names_what_is_missing(site: Si
 
 
 def test_granting_and_revoking_on_the_page_of_capabilities(site: Site, browser: Browser) -> None:
-    with visitor(browser, site) as hers, visitor(browser, site) as window:
-        viewer = invited(site, hers, "wanda", "viewer")
+    with visitor(browser, site) as guest, visitor(browser, site) as window:
+        viewer = invited(site, guest, "wanda", "viewer")
         here = viewer.url.rstrip("/")
         viewer.goto(f"{here}/capabilities/")
         viewer.get_by_label("may do").fill("/dms/node/drain")
         viewer.get_by_role("button", name="Ask").click()
         expect(viewer.get_by_text("Missing:")).to_be_visible()
-        assert hers.violations() == []
+        assert guest.violations() == []
 
         log_in(window)
         page = window.open("/capabilities/?who=wanda&can=/dms/node/drain")

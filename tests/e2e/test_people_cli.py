@@ -55,8 +55,8 @@ def eve(site: Site) -> dict[str, Any]:
 
 
 @pytest.fixture(scope="module")
-def at_hers(site: Site, eve: dict[str, Any]) -> tuple[str, ...]:
-    """What she gives the command line to be herself, from wherever she is."""
+def as_eve(site: Site, eve: dict[str, Any]) -> tuple[str, ...]:
+    """Return the options with which the command line acts as Eve, from any machine."""
     return ("--url", site.url, "--token", dms(site, "user", "token", "eve")["token"])
 
 
@@ -87,13 +87,13 @@ def test_an_account_and_the_link_that_lets_it_in_once(site: Site, eve: dict[str,
     assert lately
 
 
-def test_a_role_counts_at_once(site: Site, eve: dict[str, Any], at_hers: tuple[str, ...]) -> None:
-    assert dms(site, "actor", "cmd", PRUNE, "{}", *at_hers, code=1)["capability"] == PRUNE
+def test_a_role_counts_at_once(site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]) -> None:
+    assert dms(site, "actor", "cmd", PRUNE, "{}", *as_eve, code=1)["capability"] == PRUNE
     given = dms(site, "user", "role", "eve", "deployer")
     assert given == {"name": "eve", "role": "deployer", "admin": False, "did": eve["did"]}
     assert dms(site, "user", "role", "eve") == given
     # Now it is looked at what is asked, which is too little.
-    assert refused(site, "actor", "cmd", PRUNE, "{}", *at_hers) == "invalid_request"
+    assert refused(site, "actor", "cmd", PRUNE, "{}", *as_eve) == "invalid_request"
     assert refused(site, "user", "role", "admin", "viewer") == "last_administrator"
 
 
@@ -122,9 +122,9 @@ def test_what_is_meant_for_another_site_does_not_happen_here(site: Site) -> None
 
 
 def test_the_log_is_listed_filtered_and_exported(
-    site: Site, eve: dict[str, Any], at_hers: tuple[str, ...]
+    site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]
 ) -> None:
-    assert refused(site, "actor", "cmd", "/dms/user/list", *at_hers) == "not_authorized"
+    assert refused(site, "actor", "cmd", "/dms/user/list", *as_eve) == "not_authorized"
     mine = ("audit", "list", "--who", eve["did"], "--path", "/dms/user")
     (entry,) = dms(site, *mine, "--outcome", "refused")["items"]
     assert (entry["actor"], entry["path"], entry["source"]) == (eve["did"], "/dms/user/list", "cli")
@@ -238,7 +238,7 @@ def test_with_the_site_down_what_needs_none_goes_on(site: Site, eve: dict[str, A
     (held,) = [item["id"] for item in dms(site, "cap", "list")["items"] if item["capabilities"] == [path]]
     renewed = dms(site, "cap", "renew", str(held))["tok"][0]["dms"]
     assert (renewed["cap"], renewed["sub"]) == ([path], {"uri": eve["did"]})
-    # The one that was renewed still lets her, when the earlier one does no more.
+    # The renewed token stays valid after the earlier one is revoked.
     assert dms(site, "cap", "revoke", str(held)) == {"id": held, "revoked": True}
     assert dms(site, "cap", "check", "--who", "eve", "--can", path)["Allowed"]
     assert refused(site, "cap", "renew", str(held)) == "token_revoked"

@@ -1,4 +1,4 @@
-"""A second person on the site: sees nothing of the first one's, does her own work, and can be shut out at once."""
+"""A second person sees nothing of the first person's work, runs their own, and can be shut out at once."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ WAIT_S = 30.0
 
 @dataclass
 class Bob:
-    """The second person, from another machine: address and token are all that he has."""
+    """The second person, who works from another machine and has only the address and a token."""
 
     site: Site
     token: str
@@ -61,9 +61,9 @@ def bob(onboarded: Site) -> Bob:
 
 
 @pytest.fixture(scope="module")
-def hers(onboarded: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+def sleeper(onboarded: Site, bob: Bob, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Give the id of a service that the administrator runs."""
-    spec: Path = tmp_path_factory.mktemp("hers") / "service.yaml"
+    spec: Path = tmp_path_factory.mktemp("sleeper") / "service.yaml"
     spec.write_text(SERVICE)
     answer = onboarded.json("deploy", "-f", str(spec), "--wait")
     assert answer["status"] == "Running", answer
@@ -76,41 +76,41 @@ def status_of(site: Site, token: str) -> int:
         return http.get("/me/").status_code
 
 
-def test_he_sees_nothing_of_hers(onboarded: Site, bob: Bob, hers: str) -> None:
+def test_a_person_sees_nothing_of_another_persons_work(onboarded: Site, bob: Bob, sleeper: str) -> None:
     admin = client_of(onboarded, onboarded.token)
     lists = ("deployments", "allocations", "events", "bids", "reservations", "ports")
-    with admin, client_of(onboarded, bob.token) as his:
+    with admin, client_of(onboarded, bob.token) as as_bob:
         for name in lists:
             assert admin.get(f"/{name}/").json()["total"] > 0, name
-            page = his.get(f"/{name}/")
+            page = as_bob.get(f"/{name}/")
             assert (page.status_code, page.json()["total"], page.json()["items"]) == (200, 0, []), name
         allocation = admin.get("/allocations/").json()["items"][0]["id"]
         one = {
             name: admin.get(f"/{name}/").json()["items"][0]["id"] for name in ("events", "bids", "audit")
-        } | {"reservations": allocation, "allocations": allocation, "deployments": hers}
+        } | {"reservations": allocation, "allocations": allocation, "deployments": sleeper}
         for name, key in one.items():
             assert admin.get(f"/{name}/{key}/").status_code == 200, name
-            assert his.get(f"/{name}/{key}/").status_code == 404, name
-        assert his.get(f"/deployments/{hers}/events/").status_code == 404
-        # What runs may not have written it yet.
-        wait_for(lambda: "secret" in admin.get(f"/allocations/{allocation}/logs").text, what="her log")
+            assert as_bob.get(f"/{name}/{key}/").status_code == 404, name
+        assert as_bob.get(f"/deployments/{sleeper}/events/").status_code == 404
+        # The service may not have written the line yet.
+        wait_for(lambda: "secret" in admin.get(f"/allocations/{allocation}/logs").text, what="the log")
         for query in ("", "?follow=true", "?tail=1"):
-            assert his.get(f"/allocations/{allocation}/logs{query}").status_code == 404
-        assert his.get("/deployments/service/").status_code == 404
+            assert as_bob.get(f"/allocations/{allocation}/logs{query}").status_code == 404
+        assert as_bob.get("/deployments/service/").status_code == 404
         for name in ("audit", "grants"):
-            text = his.get(f"/{name}/").text
-            assert hers not in text
-            assert all(item["owner"] == "bob" for item in his.get("/grants/").json()["items"])
+            text = as_bob.get(f"/{name}/").text
+            assert sleeper not in text
+            assert all(item["owner"] == "bob" for item in as_bob.get("/grants/").json()["items"])
         for name in ("nodes", "tokens"):
-            assert hers not in his.get(f"/{name}/").text
-        assert his.get("/tokens/").json()["total"] == 1
-        node = his.get("/nodes/").json()["items"][0]["id"]
+            assert sleeper not in as_bob.get(f"/{name}/").text
+        assert as_bob.get("/tokens/").json()["total"] == 1
+        node = as_bob.get("/nodes/").json()["items"][0]["id"]
         for part in ("events", "samples", "ledger"):
-            assert hers not in his.get(f"/nodes/{node}/{part}/").text
+            assert sleeper not in as_bob.get(f"/nodes/{node}/{part}/").text
 
 
-def test_behaviors_tell_him_no_more_than_lists_do(bob: Bob, hers: str) -> None:
-    with client_of(bob.site, bob.token) as his:
+def test_behaviors_tell_no_more_than_lists_do(bob: Bob, sleeper: str) -> None:
+    with client_of(bob.site, bob.token) as as_bob:
         for name, member in (
             ("status", "ID"),
             ("manifest", "ID"),
@@ -119,24 +119,24 @@ def test_behaviors_tell_him_no_more_than_lists_do(bob: Bob, hers: str) -> None:
             ("logs", "EnsembleID"),
         ):
             answers = [
-                his.post(f"/dms/node/deployment/{name}", json={member: key})
-                for key in (hers, hers[:12], "sleeper", "f" * 64)
+                as_bob.post(f"/dms/node/deployment/{name}", json={member: key})
+                for key in (sleeper, sleeper[:12], "sleeper", "f" * 64)
             ]
             assert {answer.status_code for answer in answers} == {404}, name
             assert {answer.json()["type"] for answer in answers} == {"urn:dms:problem:not_found"}
-        listed = his.post("/dms/node/deployment/list", json={}).json()
+        listed = as_bob.post("/dms/node/deployment/list", json={}).json()
         assert (listed["Deployments"], listed["Total"]) == ({}, 0)
-        assert his.post("/dms/node/allocations/list", json={}).json()["allocations"] == []
+        assert as_bob.post("/dms/node/allocations/list", json={}).json()["allocations"] == []
         for kind in ("allocated", "free", "onboarded"):
-            assert hers not in his.post(f"/dms/node/resources/{kind}", json={}).text
+            assert sleeper not in as_bob.post(f"/dms/node/resources/{kind}", json={}).text
     assert bob.json("get", "deployments")["total"] == 0
-    for words in (("show", hers), ("logs", hers), ("shutdown", hers)):
+    for words in (("show", sleeper), ("logs", sleeper), ("shutdown", sleeper)):
         done = bob.site.cli(*words, *bob.where, check=False)
         assert done.returncode == 1
         assert "secret" not in done.stdout
 
 
-def test_his_own_work_runs_and_she_sees_it(onboarded: Site, bob: Bob, hers: str) -> None:
+def test_their_own_work_runs_and_an_administrator_sees_it(onboarded: Site, bob: Bob, sleeper: str) -> None:
     answer = bob.json("deploy", "-f", HELLO, "--wait")
     assert answer["status"] == "Completed", answer
     shown = bob.json("show", answer["id"])
@@ -144,24 +144,24 @@ def test_his_own_work_runs_and_she_sees_it(onboarded: Site, bob: Bob, hers: str)
     assert "hello" in bob.site.cli("logs", answer["id"], *bob.where).stdout
     assert [item["id"] for item in bob.json("get", "deployments")["items"]] == [answer["id"]]
     everything = {item["id"]: item["owner"] for item in onboarded.json("get", "deployments")["items"]}
-    assert set(everything) == {hers, answer["id"]}
+    assert set(everything) == {sleeper, answer["id"]}
     assert everything[answer["id"]] == bob.get("/me/").json()["did"]
-    assert everything[hers] != everything[answer["id"]]
+    assert everything[sleeper] != everything[answer["id"]]
 
 
-def test_what_he_may_not_do_names_the_missing_capability(bob: Bob) -> None:
+def test_a_refusal_names_the_missing_capability(bob: Bob) -> None:
     asked = {"NumCpu": 1}
-    with client_of(bob.site, bob.token) as his:
+    with client_of(bob.site, bob.token) as as_bob:
         for path in ("/dms/node/onboarding/onboard", "/dms/node/onboarding/offboard"):
-            refused = his.post(path, json=asked)
+            refused = as_bob.post(path, json=asked)
             assert refused.status_code == 403
             assert refused.headers["content-type"] == "application/problem+json"
             assert refused.json()["capability"] == path
             assert path in refused.json()["hint"]
-        allowed = {entry["path"]: entry["allowed"] for entry in his.get("/behaviors/").json()["behaviors"]}
+        allowed = {entry["path"]: entry["allowed"] for entry in as_bob.get("/behaviors/").json()["behaviors"]}
         assert not allowed["/dms/node/onboarding/onboard"]
         assert allowed["/dms/node/deployment/new"]
-        assert his.get("/me/").json()["root"] is False
+        assert as_bob.get("/me/").json()["root"] is False
     done = bob.site.cli("offboard", *bob.where, check=False)
     assert done.returncode == 1
     assert "/dms/node/onboarding/offboard" in done.stderr
@@ -170,12 +170,12 @@ def test_what_he_may_not_do_names_the_missing_capability(bob: Bob) -> None:
 def test_a_granted_capability_counts_at_once_and_ends_at_once(onboarded: Site, bob: Bob) -> None:
     path = "/dms/node/onboarding"
     onboarded.cli("cap", "grant", "bob", path, "--days", "1")
-    with client_of(onboarded, bob.token) as his:
-        # Allowed now, and refused for what it asks.
-        assert his.post(f"{path}/onboard", json={"unknown": 1}).status_code == 400
+    with client_of(onboarded, bob.token) as as_bob:
+        # The call is allowed now, and fails only for its content.
+        assert as_bob.post(f"{path}/onboard", json={"unknown": 1}).status_code == 400
         listed = [row for row in onboarded.json("cap", "list")["items"] if row["capabilities"] == [path]]
         onboarded.cli("cap", "revoke", str(listed[0]["id"]))
-        assert his.post(f"{path}/onboard", json={"unknown": 1}).status_code == 403
+        assert as_bob.post(f"{path}/onboard", json={"unknown": 1}).status_code == 403
     assert onboarded.cli("cap", "grant", "nobody", path, check=False).returncode == 1
     assert onboarded.cli("cap", "grant", "did:key:zzz", path, check=False).returncode == 1
     assert onboarded.cli("cap", "grant", "bob", "no-path", check=False).returncode == 2
@@ -184,11 +184,11 @@ def test_a_granted_capability_counts_at_once_and_ends_at_once(onboarded: Site, b
 def test_a_revoked_token_is_dead_at_once(onboarded: Site, bob: Bob) -> None:
     token = str(onboarded.json("user", "token", "bob", "--label", "lost")["token"])
     assert status_of(onboarded, token) == 200
-    with client_of(onboarded, bob.token) as his:
-        keys = {item["name"]: item["token_key"] for item in his.get("/tokens/").json()["items"]}
+    with client_of(onboarded, bob.token) as as_bob:
+        keys = {item["name"]: item["token_key"] for item in as_bob.get("/tokens/").json()["items"]}
         with client_of(onboarded, onboarded.token) as admin:
             assert admin.delete(f"/tokens/{keys['lost']}/").status_code == 404
-        assert his.delete(f"/tokens/{keys['lost']}/").status_code == 204
+        assert as_bob.delete(f"/tokens/{keys['lost']}/").status_code == 204
     assert status_of(onboarded, token) == 401
     for bad in (token[:-1], "x", "é"):
         with client_of(onboarded, "") as http:

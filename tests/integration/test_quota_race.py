@@ -1,4 +1,4 @@
-"""Nobody gets more than her quota by asking many times at once, on SQLite and on PostgreSQL."""
+"""Nobody gets more than their quota by asking many times at once, on SQLite and on PostgreSQL."""
 
 from __future__ import annotations
 

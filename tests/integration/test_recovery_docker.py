@@ -152,7 +152,7 @@ def in_order(
 
 @pytest.fixture
 def owner(site: Site) -> Client:
-    """Who deploys here, at her browser."""
+    """Return the browser of the person who deploys here."""
     person = user_create("alice")
     site.owner = identity_for_user(person)
     client = Client()

@@ -40,7 +40,7 @@ def test_no_says_what_is_missing_and_which_command_adds_it() -> None:
         f"here: ./dms cap grant {DIDS['bob']} /dms/node",
         f"at the site of {DIDS['org']}: ./dms cap grant {DIDS['bob']} /dms/node",
     )
-    # Whom a require anchor names needs no more than her own signature.
+    # A person whom a require anchor names needs only their own signature.
     assert access_check.on_this_node(state, DIDS["org"], "/dms/node", [], NOW).allowed
     assert not access_check.on_this_node(state, DIDS["org"], "/public", [], NOW).allowed
 
@@ -105,7 +105,7 @@ def test_it_agrees_with_the_door(
     state = context(require=require, roots=[DIDS[name] for name in roots])
     answer = access_check.on_this_node(state, DIDS[who], can, held, NOW)
     inside = permits(state, DIDS[who], can, held, NOW).allowed
-    # From outside she brings what she signs herself.
+    # A caller from outside brings a token that they signed themselves.
     own = TokenList((token(who, "actor", can, action="invoke"),)).encode()
     outside = state.admit(DIDS[who], DIDS["actor"], DIDS["nodeid"], (can,), own, NOW).allowed
     assert answer.allowed == (inside or (outside and any(anchor.subject == DIDS[who] for anchor in require)))

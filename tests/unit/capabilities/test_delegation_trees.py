@@ -1,7 +1,7 @@
 """Twenty thousand delegations in random trees, judged a second time by rules written down independently here.
 
-Whoever hands on may cheat: wider paths, a later end, another audience, what is not hers. Whatever the tree, nothing
-is allowed that some link does not cover, what is below a revoked link is dead, and no end is later than one above it.
+A delegator may cheat with wider paths, a later end, another audience or another person's token. In every tree, each
+link must cover an allowed call, a revoked link ends all links below it, and no link outlives one above it.
 """
 
 from __future__ import annotations

@@ -179,7 +179,7 @@ def ask(node: Node, who: Identity, verb: str, **payload: Any) -> dict[str, Any]:
     return invoke(identity=who, path=path, payload=payload, source="rest", node=node).wire()
 
 
-def test_an_administrator_sets_them_and_everybody_sees_her_own(node, alice) -> None:
+def test_an_administrator_sets_them_and_everybody_sees_their_own(node, alice) -> None:
     root = identity_for_user(user_create("root", admin=True))
     ask(node, root, "set", Deployments=3, GPUs=0)
     assert ask(node, root, "set", Identity="alice", Cores="1.5", GPUs="unlimited")["Own"]["gpus"] == UNLIMITED

@@ -87,7 +87,7 @@ def test_what_a_deleted_deployment_has_used_stays(site: Site) -> None:
     assert cpu_s(usage_of(site.alice, By.DEPLOYMENT, Period.DAY, now)) == [89 * 60]
 
 
-def test_a_person_sees_her_own_usage_and_an_administrator_everybodys(site: Site) -> None:
+def test_a_person_sees_their_own_usage_and_an_administrator_everybodys(site: Site) -> None:
     running(site, site.alice)
     running(site, site.bob, minutes=31)
     now = BEGAN + timedelta(minutes=90)

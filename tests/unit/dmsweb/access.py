@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 EVERYBODY, LOGGED_IN = "arsvdoA", "svdoA"
-# From a role on. Where it is about the team's deployment the stranger is left out: for her it does not exist.
+# A role and all above it. The stranger is left out for the team's deployment, which does not exist for them.
 V, D, OP, A = LOGGED_IN, "sdoA", "oA", "A"
 TEAM_V, TEAM_D = "vdoA", "doA"
 # A token that is not valid is an error also where none is needed; and what is there for nobody without more.

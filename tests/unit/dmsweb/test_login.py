@@ -102,7 +102,7 @@ def test_an_invitation_that_ended_or_is_unknown_says_so(people):
     assert b'name="password1"' not in closed.content
 
 
-def test_nobody_invites_to_more_than_she_holds(people):
+def test_nobody_invites_to_more_than_they_hold(people):
     role_set("host", ["/dms/user", "/public", "/dms/node/hardware"])
     role_assign(people.bob, "host")
     with pytest.raises(Refusal) as caught:
@@ -285,7 +285,7 @@ def test_a_forgotten_password_is_reset_by_mail(people):
     assert (entry.actor, entry.request) == (people.identity("bob").did, {"Done": "reset"})
 
 
-def test_what_a_person_changes_of_her_login_is_in_the_audit_log(people, django_capture_on_commit_callbacks):
+def test_what_a_person_changes_of_their_login_is_in_the_audit_log(people, django_capture_on_commit_callbacks):
     client = Client()
     client.post("/login/", BOB)
     chosen = "another horse battery"

@@ -75,7 +75,7 @@ def test_what_rests_on_what_is_revoked_is_void_and_hidden_unless_asked_for(peopl
     assert f'id="token-{first.pk}"' in page
     assert "a token on which it rests is revoked" in page
     assert f'aria-label="Renew token {second.pk}"' not in page
-    # Charlie sees hers alone, and why it is worth nothing.
+    # Charlie sees only their own token, and why it is invalid.
     assert "a token on which it rests is revoked" in text(people.client("charlie").get(URL))
 
 
@@ -135,7 +135,7 @@ def test_granting_by_name_shows_the_token_and_a_refusal_keeps_what_was_written(p
     assert Token.objects.count() == before
 
 
-def test_who_may_hand_on_hands_on_what_she_holds_and_no_more(people):
+def test_a_person_delegates_no_more_than_they_hold(people):
     role_set("lead", ["/dms/cap/delegate", "/dms/cap/check", "/dms/node/deployment"])
     role_assign(people.bob, "lead")
     client = people.client("bob")

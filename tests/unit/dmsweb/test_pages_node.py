@@ -234,7 +234,7 @@ def test_the_command_for_a_machine_is_shown_once_or_what_is_missing(people, monk
     assert "Add a node" not in people.client("bob").get("/nodes/").content.decode()
 
 
-def test_whoever_holds_all_of_the_node_invites_no_machine_unless_she_is_an_administrator(people, monkeypatch):
+def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people, monkeypatch):
     given = {"database_url": "postgresql://x", "redis_url": "redis://y", "faults": [], "warnings": []}
     monkeypatch.setattr(OUTSIDE, "shared", lambda: given)
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")

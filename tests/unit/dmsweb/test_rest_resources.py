@@ -112,7 +112,7 @@ def items(client, path, **query):
     return answer.json()["items"]
 
 
-def test_each_sees_her_own_and_a_root_sees_all(here, people):
+def test_each_sees_their_own_and_a_root_sees_all(here, people):
     alice, bob, root = (bearer(identity.user) for identity in (people["alice"], people["bob"], here.root))
     for path in ("deployments", "allocations", "events", "bids", "reservations", "ports"):
         own, others = items(alice, f"{path}/"), items(bob, f"{path}/")

@@ -107,7 +107,7 @@ def test_an_administrator_is_a_root_and_the_last_one_stays(people):
     assert may(people, "alice", STATUS, NEW) == [True, False]
 
 
-def test_nobody_gives_or_takes_more_than_she_holds(people):
+def test_nobody_gives_or_takes_more_than_they_hold(people):
     role_set("people", ["/dms/user", "/dms/role", "/public"])
     role_assign(people.bob, "people")
     bob = people.identity("bob")

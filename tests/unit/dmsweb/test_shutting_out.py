@@ -1,4 +1,4 @@
-"""Shutting somebody out: what she could do, has handed on and has offered ends with her, and what comes back."""
+"""Disabling a person ends their rights, delegations and invitations. Enabling them brings their role back."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def dora(people):
 
 @pytest.fixture
 def bob(people):
-    """Bob, who may let the node trust others for what he may do himself."""
+    """Return Bob, who may let the node trust others within Bob's own rights."""
     role_set("trusts", [LIST, DRAIN, "/dms/cap/require"])
     role_assign(people.bob, "trusts")
     return people.identity("bob")
@@ -92,7 +92,7 @@ def test_an_invitation_counts_only_while_whoever_made_it_is_let_in(people, dora)
     assert PersonInvitation.objects.exists()
 
 
-def test_what_she_has_handed_on_ends_and_her_role_comes_back(people):
+def test_their_delegations_end_and_their_role_comes_back(people):
     bob = people.identity("bob")
     services.delegate(bob, GUEST, [LIST], timedelta(days=1))
     assert allowed(GUEST, LIST)
@@ -100,7 +100,7 @@ def test_what_she_has_handed_on_ends_and_her_role_comes_back(people):
     assert not allowed(GUEST, LIST)
     assert not allowed(bob.did, LIST)
     assert roles_ensure() == 0
-    # A role that is given meanwhile waits for her.
+    # A role that is given meanwhile counts once the person is enabled.
     role_assign(people.bob, "operator")
     assert not allowed(bob.did, DRAIN)
     user_switch(people.bob, active=True)
@@ -175,14 +175,14 @@ def test_a_role_given_meanwhile_counts_whatever_became_of_the_one_before(people)
     assert allowed(people.identity("bob").did, DRAIN)
 
 
-def test_who_was_shut_out_by_an_earlier_release_loses_what_that_left_her(people, dora):
+def test_a_person_whom_an_earlier_release_shut_out_loses_their_remaining_rights(people, dora):
     User.objects.filter(pk__in=[dora.pk, people.bob.pk]).update(is_active=False)
     roles_ensure()
     assert not allowed(dora.identity.did, "/")
     assert not allowed(people.identity("bob").did, LIST)
 
 
-def test_the_last_administrator_stays_what_she_is(people):
+def test_the_last_administrator_stays_an_administrator(people):
     with pytest.raises(Refusal, match="only administrator"):
         user_switch(people.alice, active=False)
     assert allowed(people.identity("alice").did, "/")

@@ -131,7 +131,7 @@ def test_what_another_site_gave_is_given_up_and_a_waiver_counts_wherever_it_arri
     assert not services.authorize(eve, PEERS).allowed
 
 
-def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_she_holds(here: House) -> None:
+def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_they_hold(here: House) -> None:
     subject = did_of(EVE.public)
     services.grant(here.node.identity, here.person.did, ["/dms/cap", "/dms/node"], timedelta(days=1))
     assert refused(here.person, "/dms/cap/grant", Subject=subject, Capabilities=["/"]).status == 403
@@ -151,7 +151,7 @@ def test_only_roots_grant_in_the_nodes_name_and_nobody_hands_on_more_than_she_ho
     # To trust somebody for what one may not do would be a way to do it.
     own = signed(EVE, here.person.did, "/")
     assert refused(here.person, "/dms/cap/require/anchor", Token=listed(own)).status == 403
-    # What hers rests on is taken back, and it ends with that.
+    # Eve's token ends when the token on which it rests is revoked.
     row = TokenRow.objects.get(subject=here.person.did, capabilities=["/dms/cap", "/dms/node"])
     assert refused(here.person, "/dms/cap/revoke", ID=row.pk).status == 404
     assert call(here.root, "/dms/cap/revoke", ID=row.pk)["Token"]["tok"]

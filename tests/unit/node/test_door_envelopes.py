@@ -233,7 +233,7 @@ def test_an_unknown_behavior_gets_a_signed_error_reply(here):
     assert "/test/echo" not in document["hint"]
 
 
-def test_whatever_a_stranger_is_refused_counts_against_her_address(here):
+def test_whatever_a_stranger_is_refused_counts_against_their_address(here):
     patience = Patience(per_s=0.0001, burst=6)
     stranger, friend = Sender(), Sender().trusted()
 

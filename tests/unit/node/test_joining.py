@@ -192,7 +192,7 @@ def test_a_guest_that_gives_less_or_is_another_is_refused(here):
     assert accepting(here, link, guest)["Token"]
 
 
-def test_nobody_gives_what_she_may_not_do_herself(here):
+def test_nobody_gives_what_they_may_not_do_themselves(here):
     services.grant(here.node.identity, here.person.did, [INVITE], timedelta(days=1))
     with pytest.raises(Refusal) as refused:
         invoke(here.person, INVITE, Can=["/dms/node/onboarding"])

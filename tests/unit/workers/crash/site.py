@@ -179,7 +179,7 @@ class Site:
         self.told.cancelled.add(key)
 
     def by_hand(self, row: Allocation, verb: str) -> None:
-        """A person stops or restarts one allocation, if the product lets her."""
+        """A person stops or restarts one allocation, if the product allows it."""
         ask = control.allocation_stop_ask if verb == "stop" else control.allocation_restart_ask
         self.tell(row.deployment_id, "hand")
         if verb != "stop" and Deployment.objects.get(pk=row.deployment_id).status in states.TERMINAL:
