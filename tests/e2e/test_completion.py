@@ -6,8 +6,6 @@ import os
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.support.require import ROOT
 from tests.support.site import Site
 
@@ -30,7 +28,6 @@ def completed(home: Path, *words: str) -> list[str]:
     return done.stdout.split()
 
 
-@pytest.mark.long
 def test_bash_completes_verbs_options_and_names(site: Site, tmp_path: Path) -> None:
     assert completed(site.home, "shut") == ["shutdown"]
     assert completed(site.home, "deploy", "--wa") == ["--wait"]

@@ -48,7 +48,6 @@ def moment(shown: dict[str, Any], text: str) -> str:
     return next(str(event["at"]) for event in shown["events"] if event["text"].endswith(text))
 
 
-@pytest.mark.long
 def test_the_shop_answers(onboarded: Site, tmp_path: Path) -> None:
     out = tmp_path / "shop.yaml"
     said = onboarded.cli("translate", str(SHOP), "-o", str(out))
@@ -162,7 +161,6 @@ services:
 """
 
 
-@pytest.mark.long
 def test_folders_travel_in_parts_and_what_the_service_changed_stays(
     onboarded: Site, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -209,7 +209,6 @@ def test_closing_the_socket_ends_what_runs_inside(site: Site, name: str, places:
     )
 
 
-@pytest.mark.long
 def test_a_flood_is_held_up(site: Site, name: str, places: dict[str, str]) -> None:
     """A reader that does not read: the command waits, the site's memory does not grow."""
     deployment = places[name.removeprefix("in-")]

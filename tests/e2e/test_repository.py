@@ -41,7 +41,6 @@ def test_run_takes_a_repository_along(site: Site, address: str) -> None:
     assert "is at commit" in done.stderr
 
 
-@pytest.mark.long
 def test_a_compose_file_builds_from_a_repository(site: Site, address: str, tmp_path: Path) -> None:
     (tmp_path / "compose.yaml").write_text(COMPOSE.format(address=address))
     key = str(site.json("deploy", "-f", str(tmp_path / "compose.yaml"))["id"])

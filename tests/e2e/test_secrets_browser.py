@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
@@ -28,7 +27,6 @@ def looked_at(window: Visitor, name: str) -> None:
     window.page.set_viewport_size({"width": 1440, "height": 900})
 
 
-@pytest.mark.long
 def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     require("docker")
     page = window.open("/")

@@ -53,7 +53,6 @@ def holding(size: int, reserved: int) -> dict[str, Any]:
     return ensemble(command, resources={"cpu": {"cores": 0.3}, "ram": ram, "disk": disk})
 
 
-@pytest.mark.long
 def test_the_one_furthest_over_its_reservation_ends_when_memory_runs_out(small: Site) -> None:
     within = deploy(small, holding(140, reserved=160))
     reached(small, within, "Running")

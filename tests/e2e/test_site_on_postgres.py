@@ -22,7 +22,6 @@ nodes:
 
 
 @pytest.mark.timeout(180)
-@pytest.mark.long
 def test_the_main_job_on_postgresql() -> None:
     require("assets")
     require("bwrap")

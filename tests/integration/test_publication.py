@@ -58,7 +58,6 @@ def test_a_machine_follows_the_releases_of_the_root_that_it_joined(taken, postgr
     assert publication.SIGNING.stat().st_mode & 0o777 == 0o600
 
 
-@pytest.mark.long
 def test_a_machine_that_starts_during_a_publication_takes_the_new_release(
     taken, postgres_spare_url, tmp_path, monkeypatch
 ):

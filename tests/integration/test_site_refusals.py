@@ -54,7 +54,6 @@ def test_no_free_disk(site: Site) -> None:
     assert "MiB are free on the disk of" in problem["detail"]
 
 
-@pytest.mark.long
 def test_no_redis(site: Site) -> None:
     site.environment = {"REDIS_URL": "unix:///nowhere/redis.sock", "DMS_READY_TIMEOUT_S": "5"}
     problem = refusal(site, "--port", "0")

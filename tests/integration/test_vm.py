@@ -78,7 +78,6 @@ def vm_rig(docker_client: DockerClient, tmp_path: Path, files: Path) -> Iterator
     made.clean(docker_client)
 
 
-@pytest.mark.long
 def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_client: DockerClient) -> None:
     request = vm_rig.machine(image="/files/disk.raw", ssh_keys=[KEY], disks=[{"size": 8 * MIB}])
     request = replace(request, ram_bytes=500 * MIB)  # Linux gives back only what it has beyond 64 MiB
@@ -252,7 +251,6 @@ def test_the_probe_of_kvm_says_whether_a_system_boots(files: Path) -> None:
     assert (group_of_kvm() is not None) == boots
 
 
-@pytest.mark.long
 def test_a_volume_keeps_the_disk(vm_rig: VmRig, tmp_path: Path) -> None:
     volume = tmp_path / "volume"
     volume.mkdir()

@@ -17,7 +17,6 @@ from workers.executors.base import Cause, ExecutorError, Mount, PortBinding
 from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
 
 
-@pytest.mark.long
 def test_a_guest_without_docker(tmp_path: Path) -> None:
     require("qemu")
     require("cgroup")

@@ -59,7 +59,6 @@ def test_the_command_can_be_pasted() -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.long
 def test_what_an_earlier_release_allowed_is_for_everybody() -> None:
     def migrated(name: str = "") -> None:
         executor = MigrationExecutor(connection)
