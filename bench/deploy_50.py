@@ -10,6 +10,7 @@ where they do not find each other, is told beside it.
 
 from __future__ import annotations
 
+import itertools
 import json
 import os
 import shutil
@@ -38,6 +39,8 @@ MEBIBYTE = 1 << 20
 PATIENCE_S = 300.0
 # Ends at once when it is told to.
 COMMAND = ["sh", "-c", "trap exit TERM; sleep 600 & wait"]
+# Each bare run has network names and addresses of its own, because a network of an earlier run may remain.
+BLOCKS = itertools.count(100)
 
 
 def _ensemble(count: int) -> str:
@@ -98,13 +101,14 @@ def _bare(networks: int) -> float:
     import docker
 
     client = docker.from_env(max_pool_size=THREADS)
+    block = next(BLOCKS)
 
     def connect(number: int) -> None:
-        pools = [docker.types.IPAMPool(subnet=f"10.212.{number}.0/24")]
-        client.api.create_network(f"bare-{number}", ipam=docker.types.IPAMConfig(pool_configs=pools))
+        pools = [docker.types.IPAMPool(subnet=f"10.{block}.{number}.0/24")]
+        client.api.create_network(f"bare-{block}-{number}", ipam=docker.types.IPAMConfig(pool_configs=pools))
 
     def start(number: int) -> str:
-        name = f"bare-{number % networks}" if networks else "bridge"
+        name = f"bare-{block}-{number % networks}" if networks else "bridge"
         if networks == COUNT:
             connect(number)
         host = client.api.create_host_config(
@@ -123,7 +127,12 @@ def _bare(networks: int) -> float:
     with ThreadPoolExecutor(THREADS) as pool:
         list(pool.map(lambda key: client.api.remove_container(key, force=True), made))
     for number in range(networks):
-        client.api.remove_network(f"bare-{number}")
+        try:
+            client.api.remove_network(f"bare-{block}-{number}")
+        except docker.errors.APIError as error:
+            # A busy engine may miscount the containers of a network (moby issue 42119). It goes with the engine.
+            if "active endpoints" not in str(error):
+                raise
     client.close()
     return took
 
