@@ -245,6 +245,12 @@ def test_who_came_by_a_link_sets_a_password_before_factors(people):
     assert page.redirect_chain[-1][0] == path
 
 
+def test_the_page_of_addresses_promises_no_notifications(people):
+    page = people.client("bob").get("/account/email/").text
+    assert "Your account has no e-mail address" in page
+    assert "notifications" not in page
+
+
 def test_a_site_without_mail_does_not_promise_a_letter(people, settings):
     assert b"Send the link" in Client().get("/account/password/reset/").content
     settings.EMAIL_BACKEND = "django.core.mail.backends.console.EmailBackend"
@@ -359,6 +365,7 @@ def test_who_is_shut_out_does_not_get_in(people):
     client = Client()
     client.post("/login/", BOB)
     assert client.get("/").status_code == 302
+    assert "can enable it again" in client.get("/account/inactive/").text
 
 
 def test_the_database_alone_gives_no_second_factors(people):

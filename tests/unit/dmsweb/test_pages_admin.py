@@ -14,7 +14,7 @@ from django.contrib import admin
 from django.urls import NoReverseMatch, reverse
 
 from capabilities.admin import ReadOnlyAdmin
-from capabilities.models import AuditEntry, Role
+from capabilities.models import AuditEntry, Role, Token
 from deployments.models import Deployment, QueueGroup
 from deployments.services.advance import deployment_advance
 from dmsweb.accounts.models import ApiToken
@@ -185,3 +185,10 @@ def test_a_role_shows_each_of_its_paths_on_a_line(people):
     page = people.client("alice").get(reverse("admin:capabilities_role_change", args=[role.pk])).text
     assert "/dms/node/drain<br>/public" in page
     assert "Drains." in page
+
+
+def test_the_heading_of_a_token_with_many_paths_is_short(people):
+    token = max(Token.objects.all(), key=lambda row: len(str(row)))
+    page = people.client("alice").get(reverse("admin:capabilities_token_change", args=[token.pk])).text
+    (heading,) = re.findall(r"<h1[^>]*>(.*?)</h1>", page)
+    assert len(heading) <= 100 < len(str(token))
