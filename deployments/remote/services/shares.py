@@ -56,7 +56,7 @@ def shares_open(deployment: Deployment, winners: Mapping[str, Bid]) -> None:
 
 
 def may_have(deployment: Deployment) -> bool:
-    """Return False if the deployment had no shares when it was read, as far as that was asked (`shared`)."""
+    """Say whether the deployment may have shares. Only a row with the annotation `shared` can rule them out."""
     return bool(getattr(deployment, "shared", True))
 
 

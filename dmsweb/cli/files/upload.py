@@ -68,7 +68,7 @@ class Sender:
         self._running: deque[Future[int]] = deque()
 
     def __enter__(self) -> None:
-        """Begin."""
+        """Begin a block, at whose end all parts have been sent."""
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:

@@ -147,7 +147,7 @@ class _Rest(RawIOBase):
         self._left = memoryview(b"")
 
     def readable(self) -> bool:
-        """Return True."""
+        """Say that this file can be read; a raw file cannot unless it says so."""
         return True
 
     def readinto(self, buffer: Any) -> int:
