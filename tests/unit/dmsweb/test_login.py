@@ -169,6 +169,7 @@ def test_too_many_tries_hear_when_to_come_back(people):
     answer = client.post("/login/", BOB)
     assert (answer.status_code, answer["Retry-After"]) == (429, "60")
     assert b"Too many attempts" in answer.content
+    assert b"Try again in 60 seconds" in answer.content
     other = Client(REMOTE_ADDR="192.0.2.7")
     assert other.post("/login/", {"username": "charlie", "password": PASSWORD}).status_code == 302
 
