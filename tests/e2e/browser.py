@@ -20,6 +20,12 @@ AXE = ROOT / "node_modules" / "axe-core" / "axe.min.js"
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
 IMPACTS = ("serious", "critical")
 TIMEOUT_MS = 30_000
+OVERFLOW = """Math.max(
+    document.documentElement.scrollWidth - window.innerWidth,
+    ...[...document.querySelectorAll(".card > table")]
+        .filter((table) => getComputedStyle(table.parentElement).overflowX === "visible")
+        .map((table) => table.offsetWidth - table.parentElement.offsetWidth),
+)"""
 
 
 @contextmanager
@@ -66,9 +72,9 @@ class Visitor:
         ]
 
     def overflow(self) -> int:
-        """How many pixels the page is wider than the window."""
+        """Return by how many pixels the page is wider than the window, or a table wider than its card."""
         self.page.wait_for_load_state()
-        return int(self.page.evaluate("document.documentElement.scrollWidth - window.innerWidth"))
+        return int(self.page.evaluate(OVERFLOW))
 
 
 @contextmanager

@@ -12,7 +12,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import expect
 
+from tests.e2e.browser import chromium, log_in, visitor
 from tests.e2e.test_forward import SERVES, forwarded, said
 from tests.e2e.working import IMAGE, deploy, ensemble, onboard_when_free, reached, shut_down
 from tests.support.engine import client
@@ -64,6 +66,21 @@ def test_a_port_of_another_site_is_forwarded(sites: tuple[Site, Site], deploymen
     for site, behavior in zip((asking, providing), opened, strict=True):
         with client_of(site, site.token) as http:
             assert 1 <= len(http.get("/audit/", params={"path": behavior}).json()["items"]) <= 2
+
+
+def test_both_sites_show_the_deployment_in_full(sites: tuple[Site, Site], deployment: str) -> None:
+    with chromium() as browser:
+        for site, card in zip(sites, ("#shares", "#job"), strict=True):
+            with visitor(browser, site) as window:
+                log_in(window)
+                for width in (1440, 390):
+                    window.page.set_viewport_size({"width": width, "height": 900})
+                    page = window.open(f"/deployments/{deployment}/")
+                    expect(page.locator(card)).to_be_visible()
+                    assert window.overflow() <= 0, (card, width)
+                    # A long label must leave room for the values beside it.
+                    values = page.locator(f"{card} dd").evaluate_all("all => all.map(one => one.offsetWidth)")
+                    assert all(value > width / 3 for value in values), (card, width)
 
 
 @pytest.fixture(scope="module")
