@@ -130,7 +130,8 @@ def _bare(networks: int) -> float:
         try:
             client.api.remove_network(f"bare-{block}-{number}")
         except docker.errors.APIError as error:
-            # A busy engine may miscount the containers of a network (moby issue 42119). It goes with the engine.
+            # A busy engine may miscount the containers of a network (moby issue 42119).
+            # That network stays until the bench deletes its engine.
             if "active endpoints" not in str(error):
                 raise
     client.close()

@@ -144,7 +144,7 @@ BUILT_IN: dict[str, BuiltIn] = {
 
 
 def description_of(name: str, title: str) -> str:
-    """Return the sentence that pages show about a role: today's words if it is built in, otherwise its title."""
+    """Return the sentence that pages show about a role. A role that people have defined shows its title."""
     return BUILT_IN[name].shown if name in BUILT_IN else title
 
 
