@@ -46,6 +46,8 @@ TOLD_A_MESSAGE = 64
 SIGNED = b"dms:member:"
 # A banned peer still gets answers to these messages. Of all others only the claims about itself count.
 SIGNS_OF_LIFE = frozenset({Kind.PING, Kind.ACK, Kind.NACK})
+# The sequence number of the ping that carries a goodbye. Probes count from 1.
+GOODBYE = 0
 
 
 def signed_bytes(claim: Claim) -> bytes:
@@ -92,6 +94,7 @@ class Members:
         self._in: dict[str, trio.CancelScope] = {}
         self._out: dict[str, Any] = {}
         self._locks: dict[str, trio.Lock] = {}
+        self._goodbyes: dict[str, trio.Event] = {}
         self._paces = Buckets(
             NUMBERS.member_messages_of_peer_per_s,
             NUMBERS.member_messages_of_peer_burst,
@@ -169,10 +172,21 @@ class Members:
         self._woken.set()
 
     async def goodbye(self) -> None:
-        """Tell some members that this host leaves."""
+        """Tell some members that this host leaves, and wait until they have read it. The caller limits the time."""
         async with trio.open_nursery() as nursery:
             for send in self._engine.leave(trio.current_time()):
-                nursery.start_soon(self._sent, send)
+                nursery.start_soon(self._say_goodbye, send)
+
+    async def _say_goodbye(self, send: Send) -> None:
+        """Send a goodbye as a ping, and wait for its answer: a member drops unread bytes when the connection closes."""
+        answered = self._goodbyes[send.to] = trio.Event()
+        await self._sent(replace(send, message=replace(send.message, kind=Kind.PING, sequence=GOODBYE)))
+        if send.to in self._out:
+            await answered.wait()
+
+    def _goodbye_done(self, peer_id: str) -> None:
+        if (answered := self._goodbyes.pop(peer_id, None)) is not None:
+            answered.set()
 
     async def handle(self, stream: Any) -> None:
         """Read the stream of a member until it ends, or until the member opens another one: it needs only one."""
@@ -191,11 +205,15 @@ class Members:
         finally:
             if self._in.get(peer_id) is only:
                 del self._in[peer_id]
+                # A member that stops at the same time will not answer.
+                self._goodbye_done(peer_id)
 
     async def _heard(self, stream: Any, peer_id: str) -> None:
         try:
             while (data := await frame_read(stream.read, MESSAGE_MAX_BYTES)) is not None:
                 message = Message.parse(json.loads(data))
+                if message.kind is Kind.ACK and message.sequence == GOODBYE:
+                    self._goodbye_done(peer_id)
                 await self._paced(peer_id, 1 + len(message.claims) // CLAIMS_A_MESSAGE)
                 if self.banned_s(peer_id) > 0:
                     # Its signs of life are still answered: otherwise others would be told that it is gone.

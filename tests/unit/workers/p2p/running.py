@@ -9,7 +9,7 @@ import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ import trio
 
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import KeyType, PrivateKey
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
 from node.actors.rules.envelope import Envelope, compose
@@ -25,8 +26,7 @@ from node.network.membership import Membership
 from node.network.messages import Message, Send
 from tests.support.services import PATIENCE_S, free_port
 from workers.p2p.control import Control
-from workers.p2p.loop import members
-from workers.p2p.loop.main import run
+from workers.p2p.loop import main, members
 from workers.p2p.loop.outside import Said, Wanted
 from workers.p2p.ports import port_choose
 from workers.p2p.rules.settings import Plan, announced_addresses
@@ -171,7 +171,7 @@ class Running:
             with trio.CancelScope() as scope:
                 self._scope = (trio.lowlevel.current_trio_token(), scope)
                 listening = plan.announce or plan.listen
-                await run(
+                await main.run(
                     plan,
                     self,
                     self.folder / "s",
@@ -216,6 +216,11 @@ def noted(monkeypatch: Any, place: Any, name: str) -> list[Any]:
 
     monkeypatch.setattr(place, name, make)
     return made
+
+
+def patient_goodbyes(monkeypatch: Any) -> None:
+    """Let hosts wait longer for the answers to their goodbyes, so that a busy machine loses none."""
+    monkeypatch.setattr(main, "NUMBERS", replace(NUMBERS, member_goodbye_s=PATIENCE_S / 3))
 
 
 def gossiping(one: Running, other: Running) -> bool:

@@ -14,7 +14,7 @@ from node.actors.rules.envelope import Envelope
 from node.network.scores import Deed, Scores
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import Running, engines, running
+from tests.unit.workers.p2p.running import Running, engines, patient_goodbyes, running
 from workers.p2p.loop.outside import Said, Wanted
 from workers.p2p.loop.storage import scores_write
 
@@ -71,6 +71,7 @@ def test_who_is_banned_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
 def test_a_banned_site_that_is_started_again_is_held_to_be_there_and_not_asked_for_its_table(
     tmp_path, monkeypatch
 ):
+    patient_goodbyes(monkeypatch)
     with engines(monkeypatch) as made, running() as make:
         banned = make()
         host = make(scores=banning(tmp_path / "scores", banned))

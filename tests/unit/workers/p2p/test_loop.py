@@ -24,7 +24,15 @@ from node.peers.rules.delivery import RefusedThere, Unreachable
 from tests.support.require import require
 from tests.support.services import PATIENCE_S, wait_for
 from tests.support.site import ROOT
-from tests.unit.workers.p2p.running import Running, allowed, engines, gossiping, noted, running
+from tests.unit.workers.p2p.running import (
+    Running,
+    allowed,
+    engines,
+    gossiping,
+    noted,
+    patient_goodbyes,
+    running,
+)
 from workers.p2p.loop.outside import Wanted
 
 issue_and_cache_local_record = pytest.importorskip("libp2p.peer.peerstore").issue_and_cache_local_record
@@ -534,7 +542,8 @@ def test_who_was_gone_is_dialled_again_by_those_that_it_does_not_know(monkeypatc
         all_hold((here,), back, "alive", 20)
 
 
-def test_who_is_stopped_says_goodbye_and_is_back_with_its_start():
+def test_who_is_stopped_says_goodbye_and_is_back_with_its_start(monkeypatch):
+    patient_goodbyes(monkeypatch)
     with running() as make:
         first = make()
         second = make(bootstrap=(first.addresses[0],))
@@ -546,6 +555,38 @@ def test_who_is_stopped_says_goodbye_and_is_back_with_its_start():
         assert second.plan
         second.start(second.plan)
         all_hold((first,), second, "alive", 15)
+
+
+def test_a_goodbye_reaches_a_member_that_is_slow_to_read(monkeypatch):
+    frame_read = members.frame_read
+
+    def slow_frame_read(read, most):
+        async def late(count):
+            await trio.sleep(0.1)
+            return await read(count)
+
+        return frame_read(late, most)
+
+    monkeypatch.setattr(members, "frame_read", slow_frame_read)
+    patient_goodbyes(monkeypatch)
+    with running() as make:
+        first = make()
+        second = make(bootstrap=(first.addresses[0],))
+        all_hold((first,), second, "alive", 20)
+        all_hold((second,), first, "alive", 20)
+        second.stop()
+        assert states(first)[second.peer_id] == "left"
+
+
+def test_a_host_ends_though_nobody_answers_its_goodbye(monkeypatch):
+    with running() as make:
+        first = make()
+        second = make(bootstrap=(first.addresses[0],))
+        all_hold((second,), first, "alive", 20)
+        monkeypatch.setattr(members.Membership, "receive", lambda *_: [])
+        second.stop()
+        assert second.ended is None
+        assert states(first).get(second.peer_id) != "left"
 
 
 def test_who_is_found_on_the_local_network_has_a_place_however_many_were_there_before(monkeypatch):
