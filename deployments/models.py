@@ -188,7 +188,7 @@ class Deployment(Recorded):
                 fields=[
                     "owner",
                     "-created_at",
-                    "id",
+                    "-id",
                     "delete_wanted",
                     "status",
                     "outcome",
@@ -203,7 +203,7 @@ class Deployment(Recorded):
             models.Index(
                 fields=[
                     "-created_at",
-                    "id",
+                    "-id",
                     "delete_wanted",
                     "status",
                     "outcome",
@@ -213,14 +213,20 @@ class Deployment(Recorded):
                 ],
                 name="deployment_newest",
             ),
+            # For lists in the order of the last change.
+            models.Index(fields=["updated_at", "id", "owner", "delete_wanted"], name="deployment_changed"),
             # The few deployments that are being deleted, which every list leaves out.
-            models.Index(fields=["id"], condition=models.Q(delete_wanted=True), name="deployment_deleted"),
+            models.Index(
+                fields=["id", "delete_wanted"],
+                condition=models.Q(delete_wanted=True),
+                name="deployment_deleted",
+            ),
             # For lists of one status, and for the sweep over unfinished deployments.
             models.Index(
                 fields=[
                     "status",
                     "-created_at",
-                    "id",
+                    "-id",
                     "owner",
                     "delete_wanted",
                     "outcome",

@@ -72,6 +72,32 @@ def test_counting_filtering_and_sorting_read_an_index_alone(people):
     assert "TEMP B-TREE" not in newest.explain()
 
 
+@pytest.mark.sqlite  # another database has another planner
+@pytest.mark.parametrize("person", ["alice", "bob"])
+@pytest.mark.parametrize("status", [{}, {"status": "Failed"}])
+def test_a_page_far_back_needs_no_sorting(people, person, status):
+    rows = visible_to(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
+    assert "TEMP B-TREE" not in rows[5_000:5_050].explain()
+
+
+@pytest.mark.sqlite  # another database has another planner
+def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
+    crowd(0, FEW)
+    with CaptureQueriesContext(connection) as queries:
+        for person in ("alice", "bob"):
+            client = people.client(person)
+            for path in (*ASKED["list-rest"], *ASKED["list-page"]):
+                client.get(path.format(**places_of(FEW)))
+        asked = {query["sql"] for query in queries if query["sql"].startswith("SELECT")}
+    with connection.cursor() as cursor:
+        steps = {
+            (row[3], sql) for sql in asked for row in cursor.execute(f"EXPLAIN QUERY PLAN {sql}").fetchall()
+        }
+    scans = [(step, sql) for step, sql in steps if step.split()[:2] == ["SCAN", "deployments_deployment"]]
+    assert scans
+    assert [(step, sql) for step, sql in scans if "COVERING INDEX" not in step] == []
+
+
 @pytest.mark.sqlite  # PostgreSQL keeps long values elsewhere
 def test_documents_are_the_last_columns_of_the_table(db):
     with connection.cursor() as cursor:
