@@ -23,7 +23,7 @@ PAGE_ROWS = 50
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "stop_wanted", "demand", "site", "orchestrator_id"),
-    *("created_at", "queued_at", "running_at", "owner__name", "owner__did"),
+    *("created_at", "queued_at", "running_at", "team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.

@@ -13,8 +13,8 @@ from __future__ import annotations
 import heapq
 import json
 import math
-from collections import deque
-from collections.abc import Hashable, Iterable, Mapping
+from collections import defaultdict
+from collections.abc import Hashable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -92,36 +92,23 @@ class Asking(NamedTuple):
     lasts_s: float | None = None
 
 
-class _OfGroup:
-    """The deployments of one group that have no place yet, by person."""
+# A deployment with its place in the order of arrival.
+Arrived = tuple[int, Asking]
 
-    def __init__(self, held: Mapping[Any, float]) -> None:
-        self._held: dict[Hashable, float] = dict(held)
-        self._queues: dict[Hashable, deque[tuple[int, Asking]]] = {}
 
-    def __bool__(self) -> bool:
-        return bool(self._queues)
-
-    def add(self, place: int, one: Asking) -> None:
-        self._queues.setdefault(one.person, deque()).append((place, one))
-
-    @property
-    def first(self) -> int:
-        """The place of arrival of the next one."""
-        return self._queues[self._next()][0][0]
-
-    def take(self) -> Asking:
-        person = self._next()
-        one = self._queues[person].popleft()[1]
-        self._held[person] = self._held.get(person, 0.0) + one.part
-        if not self._queues[person]:
-            del self._queues[person]
-        return one
-
-    def _next(self) -> Hashable:
-        if len(self._queues) == 1:
-            return next(iter(self._queues))
-        return min(self._queues, key=lambda person: (self._held.get(person, 0.0), self._queues[person][0][0]))
+def _in_group(people: Mapping[Hashable, list[Arrived]], held: Mapping[Any, float]) -> Iterator[Arrived]:
+    """Yield the deployments of one group: next comes one of the person who holds the least."""
+    if len(people) == 1:
+        yield from next(iter(people.values()))
+        return
+    queues = [(held.get(person, 0.0), iter(queue)) for person, queue in people.items()]
+    heap = [(holds, *next(queue), queue) for holds, queue in queues]
+    heapq.heapify(heap)
+    while heap:
+        holds, place, one, queue = heapq.heappop(heap)
+        yield place, one
+        if following := next(queue, None):
+            heapq.heappush(heap, (holds + one.part, *following, queue))
 
 
 def in_turn(
@@ -133,27 +120,19 @@ def in_turn(
 
     `held`: the part of the site that each person of a group holds now.
     """
-    waiting: dict[Hashable, _OfGroup] = {}
+    waiting: dict[Hashable, dict[Hashable, list[Arrived]]] = defaultdict(lambda: defaultdict(list))
     for place, one in enumerate(queue):
-        if one.group not in waiting:
-            waiting[one.group] = _OfGroup((held or {}).get(one.group, {}))
-        waiting[one.group].add(place, one)
-    used = {group: groups.get(group, Group()).used_h for group in waiting}
-    shares = {group: groups.get(group, Group()).share for group in waiting}
+        waiting[one.group][one.person].append((place, one))
 
-    def entry(group: Hashable) -> tuple[float, int, Hashable]:
-        return used[group] / shares[group], waiting[group].first, group
+    def turns(key: Hashable) -> Iterator[tuple[float, int, str]]:
+        """Yield a group's deployments, each with what the group has used for its share before it."""
+        group = groups.get(key, Group())
+        used = group.used_h
+        for place, one in _in_group(waiting[key], (held or {}).get(key, {})):
+            yield used / group.share, place, one.key
+            used += one.part * min(HOUR_S, one.lasts_s or HOUR_S) / HOUR_S
 
-    order, heap = [], [entry(group) for group in waiting]
-    heapq.heapify(heap)
-    while heap:
-        group = heapq.heappop(heap)[2]
-        one = waiting[group].take()
-        order.append(one.key)
-        used[group] += one.part * min(HOUR_S, one.lasts_s or HOUR_S) / HOUR_S
-        if waiting[group]:
-            heapq.heappush(heap, entry(group))
-    return order
+    return [key for _, _, key in heapq.merge(*map(turns, waiting))]
 
 
 def used_of_share(groups: Mapping[Any, Group]) -> dict[Any, float]:

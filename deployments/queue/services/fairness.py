@@ -85,10 +85,10 @@ def _fade(row: QueueGroup, until: datetime) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """The queue of a node in the order of turns: the keys of the deployments, and why each has its place."""
+    """The queue of a node in the order of turns: the keys of the deployments, and why each group has its places."""
 
     keys: tuple[str, ...]
-    whys: dict[str, str]
+    whys: dict[Key, str]
 
 
 @Repeated
@@ -112,6 +112,16 @@ def _holding() -> QuerySet[Deployment, tuple[int | None, int, str, int]]:
     return rows.values_list("team_id", "owner_id", DEMAND).annotate(count=Count("*"))
 
 
+@Repeated
+def _offers() -> QuerySet[Onboarding]:
+    return Onboarding.objects.filter(node__in=Node.objects.all())
+
+
+@Repeated
+def _groups() -> QuerySet[QueueGroup]:
+    return QueueGroup.objects.select_related("team__organisation", "identity")
+
+
 def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
     """Return the order of a node's queue. `also`: a deployment that may not wait yet, and gets a place, too.
 
@@ -130,12 +140,12 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
     needs = {text: (demanded(text)[0].part_of(whole), demanded(text)[1]) for text in {row[3] for row in rows}}
     asking = [Asking(pk, askers[team, owner], owner, *needs[text]) for pk, team, owner, text in rows]
     whys = {key: why(groups[key], used) for key, used in used_of_share(groups).items()}
-    return Order(tuple(in_turn(asking, groups, held)), {one.key: whys[one.group] for one in asking})
+    return Order(tuple(in_turn(asking, groups, held)), whys)
 
 
 def capacity() -> Held:
     """Return what all nodes of this site offer together."""
-    whole = [amount_of(row) for row in Onboarding.objects.filter(node__in=Node.objects.all())]
+    whole = [amount_of(row) for row in _offers()]
     return Held(
         float(sum(one.cpu_centicores for one in whole)),
         float(sum(one.ram_bytes for one in whole)),
@@ -163,7 +173,7 @@ def groups_of(
     shares: dict[Key, float] = {}
     used: dict[Key, float] = {}
     names: dict[Key, str] = {}
-    for row in QueueGroup.objects.select_related("team__organisation", "identity"):
+    for row in _groups():
         key = row.team_id, row.identity_id
         before = Held(
             row.cpu_held_ms / 36_000, row.ram_held_mib_s * MIB / 3_600, row.gpu_held_s / 3_600

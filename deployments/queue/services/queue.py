@@ -22,7 +22,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import BidRequest, Deployment
 from deployments.queue.rules.demand import Demand
 from deployments.queue.rules.fairness import ARRIVAL
-from deployments.queue.services.fairness import order_of
+from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
 from deployments.rules.reasons import Line, line, may_pass, shortage
@@ -280,8 +280,9 @@ def standing(rows: Iterable[Deployment]) -> dict[str, Place]:
     for node_id in {row.orchestrator_id for row in queued.values()}:
         order = order_of(node_id)
         for place, key in enumerate(order.keys, 1):
-            if key in queued:
-                found[key] = Place(place, len(order.keys), order.whys.get(key, ARRIVAL))
+            if row := queued.get(key):
+                why = order.whys.get(key_of(row.team_id, row.owner_id), ARRIVAL)
+                found[key] = Place(place, len(order.keys), why)
     return {key: found[key] for key in queued if key in found}
 
 
