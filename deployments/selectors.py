@@ -7,9 +7,11 @@ lost ensemble nodes are redeployed.
 
 from __future__ import annotations
 
+import json
+from functools import lru_cache
 from typing import Any
 
-from django.db.models import Q, QuerySet
+from django.db.models import Exists, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import under
@@ -36,6 +38,7 @@ from node.machine.rules.resources import Resources, sum_of
 ID_LENGTH = 64
 SHOWN = 5
 LATEST = 25
+DEMANDS_KEPT = 256
 
 
 def visible_to(identity: Identity) -> QuerySet[Deployment]:
@@ -55,7 +58,13 @@ def needed_by(deployment: Deployment) -> Resources | None:
     """Return what a deployment needs; None when it has ended."""
     if deployment.status not in states.UNFINISHED:
         return None
-    return sum_of(Demand.parse(deployment.demand or {}).parts)
+    return _needed(json.dumps(deployment.demand or {}))
+
+
+@lru_cache(maxsize=DEMANDS_KEPT)
+def _needed(demand: str) -> Resources:
+    """Return the sum of a demand in JSON. A list asks for each of its rows, and most demands repeat."""
+    return sum_of(Demand.parse(json.loads(demand)).parts)
 
 
 def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
@@ -74,7 +83,8 @@ def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
 def allocations_visible_to(identity: Identity) -> QuerySet[Allocation]:
     """Return the allocations that an identity may see: those of `visible_to`."""
     # Excluding the few deployments that are being deleted is faster than joining the deployment of every row.
-    rows = Allocation.objects.exclude(deployment__in=_deleted())
+    # Usually there are none, and then `Exists` spares the database a lookup for each row.
+    rows = Allocation.objects.exclude(Exists(_deleted()), deployment__in=_deleted())
     if only := bound_to(identity):
         rows = rows.filter(deployment_id=only)
     return rows if sees_all(identity) else rows.filter(_of(identity, "owner", "deployment__"))

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from django.db.models import QuerySet
+
 from capabilities.models import Identity
 from capabilities.people.models import Membership
+from capabilities.repeated import Repeated
 from deployments.models import Deployment
 from deployments.sharing.models import Sharing
 from deployments.sharing.rules import Level
@@ -20,6 +23,11 @@ class Party:
     team: bool = False
 
 
+@Repeated
+def _levels(identity_id: int) -> QuerySet[Sharing, tuple[str, str]]:
+    return Sharing.objects.filter(identity_id=identity_id).values_list("deployment_id", "level")
+
+
 def levels_of(identity: Identity) -> dict[str, Level]:
     """Return the deployments that other people share with the identity, by id, with the level.
 
@@ -27,8 +35,7 @@ def levels_of(identity: Identity) -> dict[str, Level]:
     """
     kept: dict[str, Level] | None = identity.__dict__.get("_shared")
     if kept is None:
-        rows = Sharing.objects.filter(identity=identity).values_list("deployment_id", "level")
-        kept = {key: Level(level) for key, level in rows}
+        kept = {key: Level(level) for key, level in _levels(identity.pk)}
         if "_remembers" in identity.__dict__:
             identity.__dict__["_shared"] = kept
     return kept
