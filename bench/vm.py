@@ -74,7 +74,8 @@ class Guests:
                         self.container = one
                         return moment(line.split()[0].decode()) - moment(shown["created_at"])
             time.sleep(0.2)
-        raise TimeoutError("the guest does not start")
+        told = [self.site.cli(command, shown["id"]) for command in ("show", "logs")]
+        raise TimeoutError("\n".join([f"the guest did not start in {WAIT_S:g} s", *told]))
 
     def memory_mib(self) -> float:
         """Return how much memory the running guest takes beyond its own, when it uses all of that."""
