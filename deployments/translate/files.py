@@ -45,7 +45,7 @@ class Beside(Protocol):
 
 @dataclass(slots=True)
 class Carried:
-    """Takes files beside the compose file along."""
+    """Reads the local files that a compose file names, so that they travel with the deployment."""
 
     notes: Notes
     files: Files

@@ -44,7 +44,7 @@ class HardwareFacts:
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:
-        """Return the facts of a document."""
+        """Read the hardware of a machine from its JSON form."""
         amount = Resources.parse(document)
         return cls(
             hostname=str(document.get("hostname") or ""),
