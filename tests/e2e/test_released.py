@@ -11,25 +11,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.require import ROOT, has, require
-
-pytestmark = pytest.mark.long
+from tests.support.require import ROOT, require
 
 CHECK_S = 1500
-
-
-def releases() -> list[str]:
-    """Return the releases whose data is here; one without a name where there is none, so that a test says so."""
-    found = Path(require("shared"), "released").glob("*/check") if has("shared") else ()
-    return sorted(path.parent.name for path in found) or [""]
+# Every change is checked against the last release. The earlier ones wait for the long run.
+RELEASES = ["5627d4a", pytest.param("8546801", marks=pytest.mark.long)]
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-@pytest.mark.parametrize("release", releases())
+@pytest.mark.parametrize("release", RELEASES)
 def test_every_promise_of_a_release_is_kept(release: str) -> None:
     shared = require("shared")
-    if not release:
-        pytest.skip(f"{shared} holds no released data")
     for name in ("docker", "assets"):
         require(name)
     # The site that this process belongs to is none of its business.
