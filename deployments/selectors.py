@@ -15,7 +15,7 @@ from django.db.models import Exists, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import under
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.people.services import team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
@@ -30,8 +30,7 @@ from deployments.models import (
 )
 from deployments.queue.rules.demand import Demand
 from deployments.rules import states
-from deployments.sharing.rules import Level
-from deployments.sharing.selectors import levels_of
+from deployments.sharing.selectors import levels_of, team_share_lacks
 from node.machine.rules.resources import Resources, sum_of
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
@@ -185,9 +184,7 @@ def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
         return ""
     if deployment.team_id is None or (level is not None and deployment.team_id not in team_ids(identity)):
         return f"{deployment.owner} shares it so that {identity} may only {level} it"
-    if not Level(deployment.team_level).covers(path):
-        return f"{deployment.owner} shares it so that the team may only {deployment.team_level} it"
-    return team_lacks(identity, deployment.team_id, path)
+    return team_share_lacks(identity, deployment, path)
 
 
 def demand_on(identity: Identity, deployment: Deployment, path: str) -> None:

@@ -48,6 +48,8 @@ ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     }
 )
 UNFINISHED = frozenset(ARROWS) - TERMINAL
+# In these states an ensemble node may still lack a place.
+PLACING = frozenset({PREPARING, COMMITTING, UPDATING})
 # The states in which a deployment may have a reason.
 WITH_REASON = frozenset(ARROWS) - {COMPLETED}
 BEFORE_RUNNING = frozenset({PREPARING, COMMITTING, PROVISIONING})

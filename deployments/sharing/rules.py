@@ -35,6 +35,6 @@ WORDS = {
 _SEE = tuple(path for path in BUILT_IN[VIEWER].capabilities if path.startswith("/dms/node/") and path != OPEN)
 PATHS = {
     Level.SEE: _SEE,
-    Level.USE: (*_SEE, OPEN, "/dms/node/allocation/exec"),
+    Level.USE: (*_SEE, OPEN, "/dms/node/allocation/exec", "/dms/node/volume/files"),
     Level.MANAGE: ("/dms/node",),
 }

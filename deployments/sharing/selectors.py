@@ -8,6 +8,7 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.people.models import Membership
+from capabilities.people.services import team_lacks
 from capabilities.repeated import Repeated
 from deployments.models import Deployment
 from deployments.sharing.models import Sharing
@@ -39,6 +40,15 @@ def levels_of(identity: Identity) -> dict[str, Level]:
         if "_remembers" in identity.__dict__:
             identity.__dict__["_shared"] = kept
     return kept
+
+
+def team_share_lacks(identity: Identity, deployment: Deployment, path: str) -> str:
+    """Return why the share with a team, or the identity's role in it, does not allow `path`; empty if both do."""
+    if deployment.team_id is None:
+        return f"{deployment.owner} shares it with no team"
+    if not Level(deployment.team_level).covers(path):
+        return f"{deployment.owner} shares it so that the team may only {deployment.team_level} it"
+    return team_lacks(identity, deployment.team_id, path)
 
 
 def parties(deployment: Deployment) -> list[Party]:

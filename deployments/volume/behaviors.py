@@ -50,7 +50,9 @@ class VolumeItem(Message):
         None, alias="MountedAt", description="Time at which an allocation last began to mount it."
     )
     created_at: str = Field(alias="CreatedAt")
-    mounted_by: list[str] = Field(alias="MountedBy", description="Ids of the allocations that mount it.")
+    mounted_by: list[str] = Field(
+        alias="MountedBy", description="Ids of the allocations that mount it, or wait to."
+    )
 
 
 class VolumeListResponse(Message):
@@ -74,6 +76,7 @@ class VolumeMount(Message):
 
     allocation: str = Field(alias="Allocation")
     deployment: str = Field(alias="Deployment", description="Name of its deployment.")
+    waits: bool = Field(False, alias="Waits", description="It has no place yet, and will mount the volume.")
     destination: str = Field(alias="Destination")
     read_only: bool = Field(alias="ReadOnly")
     written_bytes: int = Field(
@@ -143,11 +146,12 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
     mounts = mounts_of(row)
     used, limit = disk_quota(row.owner)
     return VolumeInfoResponse(
-        **_item(row, [mount.allocation.pk for mount in mounts]).model_dump(),
+        **_item(row, [mount.allocation_id for mount in mounts]).model_dump(),
         mounts=[
             VolumeMount(
-                allocation=mount.allocation.pk,
-                deployment=mount.allocation.deployment.name,
+                allocation=mount.allocation_id,
+                deployment=mount.deployment_name,
+                waits=mount.waits,
                 destination=mount.destination,
                 read_only=mount.read_only,
                 written_bytes=mount.written_bytes,
@@ -162,7 +166,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
 
 @behavior("/dms/node/volume/delete", request=VolumeDeleteRequest, response=VolumeDeleteResponse, changes=True)
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
-    """Delete a volume with all its files. The request is refused while an unfinished deployment mounts the volume."""
+    """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
     row = _find(call, request)
     demand_on_volume(call.invoker, row, call.path)
     users = mounted_by([row])[row.pk]
@@ -171,7 +175,7 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
             "volume_mounted",
             f"volume {row.name} is mounted by {', '.join(users[:SHOWN]) or 'an allocation that has just begun'}",
             status=409,
-            hint="shut down the deployment that mounts it first",
+            hint="first shut down the deployment that mounts it, or that waits to",
             reasons=tuple(
                 Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
                 for name in users[:SHOWN]
@@ -235,7 +239,7 @@ def _item(row: Volume, users: list[str]) -> VolumeItem:
         node=row.node.name,
         owner=row.owner.did if row.owner else "",
         owner_name=str(row.owner) if row.owner else "",
-        team=str(row.team) if row.team else "",
+        team=getattr(row, "team", None) or "",
         used_bytes=row.used_bytes,
         measured_at=row.measured_at.isoformat() if row.measured_at else None,
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,

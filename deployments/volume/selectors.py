@@ -6,11 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from django.db.models import Q, QuerySet
+from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
+from django.db.models.functions import Concat
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
 from deployments.bids.rules.request import Requested, RequestedNode
@@ -20,7 +21,9 @@ from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
 from deployments.rules import states
+from deployments.sharing.selectors import team_share_lacks
 from deployments.volume.services import is_named
+from deployments.waiting import Unplaced, unplaced
 from node.models import Node, Volume
 from node.workers.selectors import is_lost
 
@@ -28,11 +31,22 @@ FILES = "/dms/node/volume/files"
 
 
 def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
-    """Return the volumes that this identity may see: its own and those of its teams, or all for an administrator."""
-    rows = Volume.objects.filter(delete_wanted=False).select_related("node", "owner", "team__organisation")
+    """Return the volumes that this identity may see: its own and those of its teams, or all for an administrator.
+
+    The team of a volume is the one with which the deployment that mounted it last is shared now. Each row has its
+    name as `team`.
+    """
+    shared = Allocation.objects.filter(deployment__team__isnull=False, deployment__delete_wanted=False)
+    named = Concat("deployment__team__organisation__name", Value("/"), "deployment__team__name")
+    team = shared.filter(pk=OuterRef("last_allocation")).values_list(named)
+    rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))
+    rows = rows.filter(delete_wanted=False).select_related("node", "owner")
     if bound_to(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+    if sees_all(identity):
+        return rows
+    of_teams = shared.filter(deployment__team__in=team_ids(identity)).values("pk")
+    return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
 
 
 def request_for(owner: Identity, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
@@ -69,16 +83,26 @@ def _names_mounted(ensemble: Ensemble, node: str) -> frozenset[str]:
     return frozenset(volume.src for volume in mounted if is_named(volume)) - {FILES_VOLUME}
 
 
+def _lacks(identity: Identity, volume: Volume, path: str) -> str:
+    """Return why the identity may not change the volume with the behavior `path`, empty when it may."""
+    if volume.owner_id == identity.pk or sees_all(identity):
+        return ""
+    last = Allocation.objects.select_related("deployment").filter(pk=volume.last_allocation).first()
+    if last is None:
+        return f"it belongs to {volume.owner}"
+    if all(item.get("read_only") for item in last.spec.get("volume", ()) if volume_name(item) == volume.name):
+        return f"{last.deployment.name} mounts it read-only"
+    return team_share_lacks(identity, last.deployment, path)
+
+
 def demand_on_volume(identity: Identity, volume: Volume, path: str) -> None:
-    """Raise Refusal if the identity's role in the volume's team lacks the capability `path`."""
-    if volume.team_id is None or volume.owner_id == identity.pk or sees_all(identity):
-        return
-    if why := team_lacks(identity, volume.team_id, path):
+    """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
+    if why := _lacks(identity, volume, path):
         raise Refusal(
             "not_authorized",
             f"{identity} may not invoke {path} on the volume {volume.name}: {why}",
             status=403,
-            hint=f"ask an admin of the organisation for a role in the team that includes {path}",
+            hint=f"ask {volume.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,
         )
 
@@ -100,7 +124,7 @@ def volume_refused(identity: Identity, volume_id: int) -> Refusal | None:
 
 
 def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
-    """Return the ids of the unfinished allocations that mount each volume, read with one query."""
+    """Return the ids of the unfinished allocations that mount each volume, and then of those that wait to."""
     found: dict[int, list[str]] = {row.pk: [] for row in volumes}
     places = {(row.node_id, row.owner_id, row.name): row.pk for row in volumes}
     rows = Allocation.objects.filter(node__in={node for node, _, _ in places})
@@ -113,7 +137,18 @@ def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
     for row in volumes:
         if row.name == FILES_VOLUME:
             found[row.pk] = bundles_used_by(row.owner_id)
+    waiting = list(unplaced({row.owner_id for row in volumes if row.owner_id}))
+    for row in volumes:
+        found[row.pk] += [one.key for one in waiting if _waits_for(one, row)]
     return found
+
+
+def _waits_for(one: Unplaced, volume: Volume) -> bool:
+    if one.owner_id != volume.owner_id:
+        return False
+    if volume.name == FILES_VOLUME:
+        return bool(bundles_of(one.spec["execution"]["params"]))
+    return one.may_come_to(volume.node) and volume.name in map(volume_name, one.spec.get("volume", ()))
 
 
 def bundles_used_by(owner_id: int | None) -> list[str]:
@@ -127,7 +162,10 @@ def bundles_used_by(owner_id: int | None) -> list[str]:
 class Mounted:
     """A volume as an unfinished allocation mounts it: where, and what the allocation has written to its volumes."""
 
-    allocation: Allocation
+    allocation_id: str
+    deployment_id: str
+    deployment_name: str
+    waits: bool
     destination: str
     read_only: bool
     written_bytes: int
@@ -135,18 +173,25 @@ class Mounted:
 
 
 def mounts_of(volume: Volume) -> list[Mounted]:
-    """Return how unfinished allocations mount a volume."""
-    rows = Allocation.objects.filter(pk__in=mounted_by([volume])[volume.pk]).select_related("deployment")
+    """Return how unfinished allocations mount a volume, and how those that wait for a place will."""
+    rows = Allocation.objects.filter(pk__in=mounted_by([volume])[volume.pk]).order_by("pk")
+    placed = rows.values_list("pk", "deployment_id", "deployment__name", "spec")
+    waiting = [one for one in unplaced([volume.owner_id or 0]) if _waits_for(one, volume)]
+    users = [(*row, False) for row in placed]
+    users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
     return [
         Mounted(
-            row,
+            key,
+            deployment_id,
+            deployment_name,
+            waits,
             str(item.get("mount_destination") or f"/{item.get('name', '')}"),
             bool(item.get("read_only")),
-            max(0, volume.charges.get(row.pk, 0)),
-            int((row.spec.get("granted") or {}).get("disk", {}).get("size") or 0),
+            max(0, volume.charges.get(key, 0)),
+            int((spec.get("granted") or spec["resources"]).get("disk", {}).get("size") or 0),
         )
-        for row in rows.order_by("pk")
-        for item in row.spec.get("volume") or ()
+        for key, deployment_id, deployment_name, spec, waits in users
+        for item in spec.get("volume") or ()
         if volume_name(item) == volume.name
     ]
 

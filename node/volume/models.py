@@ -7,7 +7,6 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.people.models import Team
 
 
 class Volume(Recorded):
@@ -18,7 +17,7 @@ class Volume(Recorded):
     """
 
     # The audit log leaves out what is measured. People decide who owns a volume and whether it is deleted.
-    not_recorded = ("used_bytes", "settled_bytes", "charges", "measured_at", "mounted_at")
+    not_recorded = ("used_bytes", "settled_bytes", "charges", "measured_at", "mounted_at", "last_allocation")
 
     node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="volumes")
     owner = models.ForeignKey(
@@ -29,13 +28,10 @@ class Volume(Recorded):
         blank=True,
         help_text="Empty for a folder whose owner this site does not know any more.",
     )
-    team = models.ForeignKey(
-        Team,
-        on_delete=models.SET_NULL,
-        related_name="+",
-        null=True,
+    last_allocation = models.CharField(
+        max_length=255,
         blank=True,
-        help_text="That of the deployment that mounted it last; its members see it, too.",
+        help_text="Id of the allocation that mounted it last. Whom its deployment is shared with decides about rights.",
     )
     folder = models.CharField(max_length=64, help_text="The folder of the owner's volumes.")
     name = models.CharField(max_length=128)

@@ -10,7 +10,6 @@ from django.db import transaction
 from django.db.models import Q, QuerySet, Sum
 
 from capabilities.models import Identity
-from capabilities.people.models import Team
 from capabilities.repeated import Repeated
 from node.machine.signals import freed
 from node.models import Node, Volume
@@ -22,11 +21,11 @@ ASIDE = ".deleted-"
 
 
 def volume_mounted(
-    node: Node, *, owner: Identity, team: Team | None, folder: str, name: str, now: datetime
+    node: Node, *, owner: Identity, folder: str, name: str, now: datetime, allocation_id: str = ""
 ) -> Volume:
     """Return the row of a volume that a job is about to mount. Create it for a new volume."""
     row, _ = Volume.objects.get_or_create(node=node, folder=folder, name=name, defaults={"owner": owner})
-    Volume.objects.filter(pk=row.pk).update(owner=owner, team=team, mounted_at=now)
+    Volume.objects.filter(pk=row.pk).update(owner=owner, last_allocation=allocation_id, mounted_at=now)
     return row
 
 

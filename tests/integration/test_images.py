@@ -138,9 +138,7 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     reference = f"{store.host}/large:1"
     push(docker_client, reference, size=4 << 20)
     Onboarding.objects.filter(node=node).update(disk_bytes=3 << 20)
-    volume = volume_mounted(
-        node, owner=world.make_owner(), team=None, folder="f", name="full", now=timezone.now()
-    )
+    volume = volume_mounted(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
     volume_measured(volume.pk, 2 << 20, timezone.now())
     asked = image_pull_ask(node, world.make_owner("bob"), reference)
     cleaning.turn(node)

@@ -111,7 +111,7 @@ class Sizes:
             row = volume_mounted(
                 allocation.node,
                 owner=allocation.owner,
-                team=allocation.deployment.team,
+                allocation_id=allocation.pk,
                 folder=mount.source.parent.name,
                 name=mount.source.name,
                 now=now,

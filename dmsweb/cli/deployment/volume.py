@@ -98,7 +98,7 @@ def show(session: Session, name: str, node: str, owner: str) -> None:
         out.line()
         mounts = [
             [
-                item["Allocation"][:8] + item["Allocation"][64:],
+                item["Allocation"][:8] + item["Allocation"][64:] + (" (waits)" if item.get("Waits") else ""),
                 item["Destination"] + (" (read-only)" if item["ReadOnly"] else ""),
                 _size(item["WrittenBytes"]),
                 _size(item["LimitBytes"]),

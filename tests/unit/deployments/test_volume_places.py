@@ -40,7 +40,7 @@ def database(**node: Any) -> dict[str, Any]:
 
 
 def data_at(node: Node, owner: Identity) -> None:
-    volume_mounted(node, owner=owner, team=None, folder=owner.did, name="data", now=timezone.now())
+    volume_mounted(node, owner=owner, folder=owner.did, name="data", now=timezone.now())
 
 
 def deployed(host: Node, owner: Identity, tree: dict[str, Any]) -> Deployment:

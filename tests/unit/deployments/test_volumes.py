@@ -18,9 +18,12 @@ from capabilities.people.services import (
 )
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.models import Deployment
 from deployments.queue.rules.demand import Demand
 from deployments.quota.services import quota_reasons, quota_set, used_by
 from deployments.services.advance import deployment_advance
+from deployments.services.teams import team_set
+from deployments.sharing.rules import Level
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -46,11 +49,11 @@ class Place:
     def names(self, who: Identity) -> list[str]:
         return [item["Name"] for item in self.ask(who, "list")["Volumes"]]
 
-    def volume(self, owner: Identity, name: str, size: int = GIB, team: str = "") -> Volume:
+    def volume(self, owner: Identity, name: str, size: int = GIB, allocation_id: str = "") -> Volume:
         row = volume_mounted(
             self.node,
             owner=owner,
-            team=team_get(owner, team) if team else None,
+            allocation_id=allocation_id,
             folder=f"of-{owner.name}",
             name=name,
             now=timezone.now(),
@@ -87,27 +90,93 @@ def test_everybody_sees_and_deletes_their_own_and_an_administrator_all(place: Pl
     assert set(told.values_list("actor", flat=True)) == {place.alice.did, place.admin.did}
 
 
-def test_a_team_sees_what_its_deployments_mount_and_deletes_it_with_the_role(place: Place) -> None:
+def mounting(place: Place, name: str, *, read_only: bool = False) -> Deployment:
+    mount = {"type": "local", "name": "d", "src": name, "mount_destination": "/d", "read_only": read_only}
+    return world.submit(place.node, place.alice, world.ensemble({"one": world.allocation(volumes=[mount])}))
+
+
+def shared_volume(
+    place: Place, level: Level, *, role: str = "deployer", read_only: bool = False
+) -> Deployment:
+    """Let a deployment mount alice's volume `shared`, and share it with a team in which bob has the role."""
     organisation_new(place.alice, "acme")
     team_new(place.alice, "acme/web")
     organisation_member(place.alice, "acme", place.bob, "member")
-    for who, role in ((place.alice, "deployer"), (place.bob, "viewer")):
-        team_member(place.alice, "acme/web", who, role_get(role))
-    place.volume(place.alice, "shared", team="acme/web")
-    assert place.names(place.bob) == ["shared"]
-    with pytest.raises(Refusal) as caught:
-        place.ask(place.bob, "delete", Name="shared")
-    assert caught.value.code == "not_authorized"
-    team_member(place.alice, "acme/web", place.bob, role_get("deployer"))
-    assert place.ask(place.bob, "delete", Name="shared")["OK"]
+    team_member(place.alice, "acme/web", place.bob, role_get(role))
+    deployment = mounting(place, "shared", read_only=read_only)
+    deployment_advance(deployment.pk)
+    place.volume(place.alice, "shared", allocation_id=deployment.allocations.get().pk)
+    deployment.allocations.update(status="completed")
+    team_set(deployment, team_get(place.alice, "acme/web"), actor=place.alice, level=level)
+    return deployment
+
+
+def allowed(place: Place) -> list[str]:
+    """Return what bob may do with the volume `shared`."""
+    found = []
+    for verb, more in (("info", {}), ("files", {"Files": "look"}), ("delete", {})):
+        try:
+            place.ask(place.bob, verb, Name="shared", **more)
+            found.append(verb)
+        except Refusal as refusal:
+            assert refusal.code in ("not_authorized", "not_found")
+    return found
+
+
+@pytest.mark.parametrize(
+    ("level", "role", "read_only", "verbs"),
+    [
+        (Level.SEE, "deployer", False, ["info"]),
+        (Level.USE, "deployer", False, ["info", "files"]),
+        (Level.MANAGE, "deployer", False, ["info", "files", "delete"]),
+        (Level.MANAGE, "viewer", False, ["info"]),
+        (Level.MANAGE, "deployer", True, ["info"]),
+    ],
+)
+def test_a_team_does_with_a_volume_what_the_share_the_role_and_the_mount_allow(
+    place: Place, level: Level, role: str, read_only: bool, verbs: list[str]
+) -> None:
+    shared_volume(place, level, role=role, read_only=read_only)
+    assert [item["Team"] for item in place.ask(place.bob, "list")["Volumes"]] == ["acme/web"]
+    assert allowed(place) == verbs
+
+
+@pytest.mark.parametrize("end", [{"team": None}, {"delete_wanted": True}])
+def test_the_right_to_a_volume_ends_with_the_share_or_the_deployment(
+    place: Place, end: dict[str, Any]
+) -> None:
+    Deployment.objects.filter(pk=shared_volume(place, Level.MANAGE).pk).update(**end)
+    assert place.names(place.bob) == []
+    assert allowed(place) == []
+    assert place.ask(place.alice, "info", Name="shared")["Team"] == ""
+
+
+def test_a_volume_stays_while_a_deployment_waits_to_mount_it(place: Place) -> None:
+    place.volume(place.alice, "data")
+    place.volume(place.bob, "data")
+    waiting = mounting(place, "data")
+    (mount,) = place.ask(place.alice, "info", Name="data")["Mounts"]
+    assert (mount["Allocation"], mount["Waits"]) == (f"{waiting.pk}_here.one", True)
+    with pytest.raises(Refusal, match="is mounted by"):
+        place.ask(place.alice, "delete", Name="data")
+    assert place.ask(place.bob, "delete", Name="data")["OK"]
+    Deployment.objects.filter(pk=waiting.pk).update(stop_wanted=True)
+    assert place.ask(place.alice, "delete", Name="data")["OK"]
+
+
+def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) -> None:
+    place.volume(place.alice, ".files")
+    waiting = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
+    params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
+    params["files"] = [{"path": "/www", "bundle": "0" * 64}]
+    waiting.save()
+    with pytest.raises(Refusal, match="is mounted by"):
+        place.ask(place.alice, "delete", Name=".files")
 
 
 def test_what_an_unfinished_deployment_mounts_is_not_deleted(place: Place) -> None:
     place.volume(place.alice, "data")
-    mounting = world.allocation(
-        volumes=[{"type": "local", "name": "d", "src": "data", "mount_destination": "/d", "read_only": True}]
-    )
-    deployment = world.submit(place.node, place.alice, world.ensemble({"one": mounting}))
+    deployment = mounting(place, "data", read_only=True)
     deployment_advance(deployment.pk)
     (item,) = place.ask(place.alice, "list")["Volumes"]
     assert item["MountedBy"] == [f"{deployment.pk}_here.one"]

@@ -68,7 +68,7 @@ def commit(node: Node, name: str, disk: int) -> None:
 
 def volume(node: Node, name: str, owner: Identity | None = None) -> Volume:
     return volumes.volume_mounted(
-        node, owner=owner or node.identity, team=None, folder="f", name=name, now=timezone.now()
+        node, owner=owner or node.identity, folder="f", name=name, now=timezone.now()
     )
 
 

@@ -46,7 +46,7 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     deployment = world.submit(node, owner, world.ensemble({"app": mounting}))
     deployment_advance(deployment.pk)
     found = deployment.allocations.get()
-    volume = volume_mounted(node, owner=owner, team=None, folder="f", name="data", now=timezone.now())
+    volume = volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now())
     volume_begin(volume.pk, found.pk)
     monkeypatch.setattr(run, "collect", lambda execution_id: None)
     return found

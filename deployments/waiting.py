@@ -1,0 +1,46 @@
+"""The allocations that deployments wait to place. They have no rows yet, but what they name is in use already."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from deployments.ensemble.manifest import allocation_id
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from node.models import Node
+
+
+@dataclass(frozen=True, slots=True)
+class Unplaced:
+    """An allocation without a node. `key` is the id that it will have, and `spec` has the form of `Allocation.spec`."""
+
+    key: str
+    deployment_id: str
+    deployment_name: str
+    owner_id: int
+    peer: str
+    spec: Mapping[str, Any]
+
+    def may_come_to(self, node: Node) -> bool:
+        """Say whether its ensemble allows this node."""
+        return self.peer in ("", node.peer_id)
+
+
+def unplaced(owners: Iterable[int] | None = None) -> Iterator[Unplaced]:
+    """Yield what waits in the queue, for bids, for an answer about its price, or for a new place; the oldest first."""
+    rows = Deployment.objects.filter(status__in=states.PLACING, stop_wanted=False, site="")
+    if owners is not None:
+        rows = rows.filter(owner__in=list(owners))
+    waiting = list(rows.order_by("created_at").values_list("pk", "name", "owner_id", "ensemble"))
+    if not waiting:
+        return
+    placed = set(Allocation.objects.filter(deployment__in=rows).values_list("pk", flat=True))
+    for pk, called, owner_id, document in waiting:
+        ensemble = document["V1"]
+        for node_name, node in ensemble["nodes"].items():
+            for name in node["allocations"]:
+                if (key := allocation_id(pk, node_name, name)) not in placed:
+                    spec = ensemble["allocations"][name]
+                    yield Unplaced(key, pk, called, owner_id, node.get("peer", ""), spec)
