@@ -26,7 +26,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import Piece
 from deployments.secret.rules.masking import NOTHING, Covers, Replacer
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -239,7 +239,7 @@ def read(
 ) -> Iterator[list[Piece]]:
     """Yield what the query asks for; with `follow` until the container ends or `stopped()` is true.
 
-    ExecutorError `gone` when the container was removed meanwhile, and a transient one when the recording process died.
+    ExecutorError `gone` when the container was removed meanwhile.
     """
     logs.numbers_of(query)
     grows = recording.grows
@@ -251,28 +251,34 @@ def read(
         return
     yield from files.read(recording.folder, query, ended=lambda: not recording.grows, stopped=stopped)
     if query.follow and not stopped() and not recording.whole:
-        detail = "the process that recorded the log has ended"
-        raise ExecutorError(Cause.ENGINE_UNREACHABLE, detail, transient=True)
+        yield from _unrecorded(engine, container, recording, query, stopped)
 
 
 def _joined(
     engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
 ) -> Iterator[list[Piece]]:
-    """Yield the recording of a process that has died, and then the rest from the engine's log."""
+    """Yield an incomplete recording, and then the rest from the engine's log."""
     if query.tail is not None:
-        everything = replace(query, tail=None, follow=False)
-        batches = _joined(engine, container, recording, everything, stopped)
+        everything = replace(query, tail=None)
+        batches = _joined(engine, container, recording, replace(everything, follow=False), stopped)
         lines = sum(piece[2].count(b"\n") for batch in batches for piece in batch)
         batches = _joined(engine, container, recording, everything, stopped)
-        pieces = (piece for batch in batches for piece in batch)
-        yield from logfiles.batched(logfiles.without_first(pieces, lines - query.tail))
+        left = lines - query.tail
+        for batch in batches:
+            yield from logfiles.batched(logfiles.without_first(iter(batch), left))
+            left -= sum(piece[2].count(b"\n") for piece in batch)
         return
-    folder = recording.folder
-    yield from logfiles.read(folder, query.stream, since_ns=query.since_ns, until_ns=query.until_ns)
-    written, last_ns = logfiles.written(folder)
+    yield from logfiles.read(recording.folder, query.stream, since_ns=query.since_ns, until_ns=query.until_ns)
+    yield from _unrecorded(engine, container, recording, query, stopped)
+
+
+def _unrecorded(
+    engine: Engine, container: str, recording: Recording, query: LogQuery, stopped: Callable[[], bool]
+) -> Iterator[list[Piece]]:
+    """Yield what the engine's log has beyond a recording that no longer grows."""
+    written, last_ns = logfiles.written(recording.folder)
     left = {number: written[number] for number in logs.numbers_of(query)}
-    asked = replace(query, since=None)
-    for batch in logs.read(engine, container, asked, stopped):
+    for batch in logs.read(engine, container, replace(query, since=None, tail=None), stopped):
         rest: list[Piece] = []
         for at_ns, number, payload in batch:
             known = min(left[number], len(payload))
