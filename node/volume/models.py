@@ -10,7 +10,10 @@ from capabilities.models import Identity
 
 
 class Volume(Recorded):
-    """A named folder of one owner on one node. It outlives the deployments that mount it, until somebody deletes it.
+    """A folder of one owner on one node. It outlives the deployments that mount it, until somebody deletes it.
+
+    An unnamed volume is one that an image or a file declares by its path alone. The node names it, and it goes with the
+    owner's last deployment called `deployment_name`.
 
     Each running allocation that may write to the volume is charged with what it has added since it began (`charges`).
     The ledger counts all the rest separately, and everything once these allocations have ended.
@@ -35,6 +38,18 @@ class Volume(Recorded):
     )
     folder = models.CharField(max_length=64, help_text="The folder of the owner's volumes.")
     name = models.CharField(max_length=128)
+    deployment_name = models.CharField(
+        max_length=200, blank=True, help_text="Of an unnamed volume: the deployments that it belongs to."
+    )
+    allocation_name = models.CharField(
+        max_length=255, blank=True, help_text="Of an unnamed volume: the allocation that declares it."
+    )
+    destination = models.TextField(blank=True, help_text="Of an unnamed volume: the path that is declared.")
+    deployment_key = models.CharField(
+        max_length=64,
+        blank=True,
+        help_text="Of an unnamed volume: the id of the deployment that had it last.",
+    )
     used_bytes = models.BigIntegerField(default=0, help_text="The size of its files, as last measured.")
     settled_bytes = models.BigIntegerField(
         default=0, help_text="The part of it that no running job is charged with."

@@ -1,0 +1,42 @@
+"""Says of an unnamed volume what declares it."""
+
+from django.db import migrations, models
+
+
+class Migration(migrations.Migration):
+    dependencies = [
+        ("node", "0023_volume_without_team"),
+    ]
+
+    operations = [
+        migrations.AddField(
+            model_name="volume",
+            name="allocation_name",
+            field=models.CharField(
+                blank=True, help_text="Of an unnamed volume: the allocation that declares it.", max_length=255
+            ),
+        ),
+        migrations.AddField(
+            model_name="volume",
+            name="deployment_key",
+            field=models.CharField(
+                blank=True,
+                help_text="Of an unnamed volume: the id of the deployment that had it last.",
+                max_length=64,
+            ),
+        ),
+        migrations.AddField(
+            model_name="volume",
+            name="deployment_name",
+            field=models.CharField(
+                blank=True,
+                help_text="Of an unnamed volume: the deployments that it belongs to.",
+                max_length=200,
+            ),
+        ),
+        migrations.AddField(
+            model_name="volume",
+            name="destination",
+            field=models.TextField(blank=True, help_text="Of an unnamed volume: the path that is declared."),
+        ),
+    ]
