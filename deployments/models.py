@@ -22,6 +22,7 @@ from deployments.sharing.rules import Level
 from deployments.usage.models import UsageHour
 from deployments.vm.models import VmImage
 from node.models import Node
+from node.volume.people import KEY_LENGTH
 
 __all__ = [
     "Access",
@@ -128,6 +129,12 @@ class Deployment(Recorded):
         blank=True,
         editable=False,
         help_text="DID of the site that orchestrates it, of which this site has a part as a job; empty: this one.",
+    )
+    person = models.CharField(
+        max_length=KEY_LENGTH,
+        blank=True,
+        editable=False,
+        help_text="For a job, the key of the person at that site; empty if the site runs a release that tells none.",
     )
     name = models.CharField(
         max_length=200, help_text="The name that people see; from metadata.name or the allocations."

@@ -9,6 +9,7 @@ from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.allocation.rules.failures import explain
 from node.models import Node
+from node.volume.people import keeper
 
 
 class Allocation(Recorded):
@@ -145,6 +146,11 @@ class Allocation(Recorded):
 
     def __str__(self) -> str:
         return f"{self.ensemble_node}.{self.name}"
+
+    @property
+    def keeper(self) -> str:
+        """For whom the node keeps its files and images: its owner, or one person of the site that owns it."""
+        return keeper(self.owner.did, self.deployment.person)
 
     @property
     def why(self) -> str:

@@ -18,6 +18,7 @@ from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from node.image.rules import asked_for
 from node.models import Image, Node
+from node.volume.people import keeper
 
 
 @dataclass(slots=True)
@@ -65,12 +66,12 @@ def images_used_on(node: Node) -> set[str]:
 
 def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
     """Return the names of the images that nodes build for allocations."""
-    fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "spec__execution__params")
+    fields = ("pk", "deployment_id", "node__identity__did", "owner__did", "deployment__person")
     return {
-        pk: image_of(params, node=node, owner=owner, deployment=deployment)
-        for pk, deployment, node, owner, params in rows.filter(
+        pk: image_of(params, node=node, owner=keeper(owner, person), deployment=deployment)
+        for pk, deployment, node, owner, person, params in rows.filter(
             spec__execution__params__has_key=BUILD
-        ).values_list(*fields)
+        ).values_list(*fields, "spec__execution__params")
     }
 
 

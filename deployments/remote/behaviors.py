@@ -109,6 +109,7 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
         name=request.name,
         deadline_at=request.deadline,
         attempts=request.attempts,
+        person=request.person,
     )
     found = jobs.job_commit(call.invoker, asked, call.now)
     ensemble_grant(call.invoker.did, request.ensemble_id)

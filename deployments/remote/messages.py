@@ -20,6 +20,7 @@ from deployments.exec.behaviors import ExecOptions
 from deployments.logs.rules.cursor import Cursor
 from deployments.logs.rules.query import PREVIOUS, LogQuery
 from node.actors.rules.message import Message
+from node.volume.people import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
 LEASE_MAX_S = 1e9
@@ -82,6 +83,12 @@ class CommitRequest(OfEpoch):
         alias="Attempts",
         max_length=10_000,
         description="Number of earlier attempts of each allocation on other nodes; new attempts continue the count.",
+    )
+    person: str = Field(
+        "",
+        alias="Person",
+        pattern=f"^({KEY_PATTERN})?$",
+        description="An opaque key of the person who deploys. Files and images are kept apart by it.",
     )
 
 

@@ -20,6 +20,7 @@ from node.image.models import Image
 from node.machine.signals import freed
 from node.models import Node
 from node.pages.live import changed
+from node.volume.people import keeper_parts
 
 State = Image.State
 
@@ -59,7 +60,9 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
         }
         row = rows.get(key)
         if row is None:
-            owner = Identity.objects.filter(did=one.owner_did).first() if one.owner_did else None
+            owner = (
+                Identity.objects.filter(did=keeper_parts(one.owner_did)[0]).first() if one.owner_did else None
+            )
             new.append(Image(node=node, image_id=key, owner=owner, team=one.team, **values))
         elif any(getattr(row, name) != value for name, value in values.items()):
             Image.objects.filter(pk=row.pk).update(**values)

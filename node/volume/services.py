@@ -14,6 +14,7 @@ from capabilities.repeated import Repeated
 from node.machine.signals import freed
 from node.models import Node, Volume
 from node.pages.live import changed
+from node.volume.people import folder_name, owners_part
 from node.volume.rules import charged, settled
 
 # Prefix of the name of a volume that will be deleted. No other volume can have such a name.
@@ -109,18 +110,14 @@ def volumes_due(node: Node, *, busy_before: datetime, idle_before: datetime) -> 
     return list(Volume.objects.filter(old | Q(measured_at=None), node=node, delete_wanted=False))
 
 
-def volumes_found(
-    node: Node, there: Collection[tuple[str, str]], folder_of_owner: Callable[[str], str]
-) -> None:
-    """Create rows for folders (the owner's, the volume's name) that have none, and delete rows whose folder is gone.
-
-    `folder_of_owner` turns an owner's DID into the name of their folder.
-    """
+def volumes_found(node: Node, there: Collection[tuple[str, str]]) -> None:
+    """Create rows for folders (the owner's, the volume's name) that have none, and delete rows whose folder is gone."""
     rows = {(row.folder, row.name): row for row in Volume.objects.filter(node=node, delete_wanted=False)}
     if new := set(there) - rows.keys():
-        people = {folder_of_owner(owner.did): owner for owner in Identity.objects.all()}
+        people = {folder_name(owner.did): owner for owner in Identity.objects.all()}
         found = [
-            Volume(node=node, folder=folder, name=name, owner=people.get(folder)) for folder, name in new
+            Volume(node=node, folder=folder, name=name, owner=people.get(owners_part(folder)))
+            for folder, name in new
         ]
         Volume.objects.bulk_create(found, ignore_conflicts=True)
     for place, row in rows.items():

@@ -169,7 +169,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
         deployment_id=allocation.deployment_id,
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
-        owner_did=allocation.owner.did,
+        owner_did=allocation.keeper,
         type=allocation.type,
         params=as_person(spec.execution.params, allocation, mounted, settings.DMS_HOME.root),
         cpu_centicores=granted.cpu_centicores,

@@ -149,6 +149,7 @@ class ExecutionRequest:
     deployment_id: str
     attempt: int
     node_did: str
+    # For a job of another site, the site's DID with the key of its person: see `node.volume.people.keeper`.
     owner_did: str
     type: str
     # The executor that lists and watches the execution: two of them use the same engine.

@@ -43,7 +43,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
     if not bundles_of(request.params):
         return request
     items = [item for item in request.params.get(FILES) or () if item.get(BUNDLE)]
-    store = Store.of(settings.DMS_HOME.root, allocation.owner.did)
+    store = Store.of(settings.DMS_HOME.root, allocation.keeper)
     source = source_of(allocation)
     if build := request.params.get(BUILD):
         digest = str(build[CONTEXT])
@@ -54,7 +54,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
     mounts, copies = list(request.mounts), []
     for item in items:
         digest, place = str(item[BUNDLE]), str(item["path"])
-        store = Store.having(settings.DMS_HOME.root, allocation.owner.did, digest, request.node_did)
+        store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, request.node_did)
         volume = volumes.get(place)
         if volume is None and item.get("read_only", True):
             tree = _obtained(request, store, digest, source, partial(tree_of, store, digest))

@@ -51,7 +51,7 @@ def serve(name: str, allocation_id: str, digest: str, parts: list[str]) -> None:
 
 def _serve(pipe: Pipe, wanted: Heartbeat, allocation_id: str, digest: str, parts: list[str]) -> None:
     allocation = Allocation.objects.select_related("deployment", "owner").get(pk=allocation_id)
-    store = Store.having(settings.DMS_HOME.root, allocation.owner.did, digest, local_node().identity.did)
+    store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, local_node().identity.did)
     source = source_of(allocation)
     for part in parts:
         read = partial(store.read, part)

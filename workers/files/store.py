@@ -1,6 +1,6 @@
 """The parts of one owner's travelling files on this machine, named by their BLAKE3 hashes.
 
-    DMS_HOME/work/volumes/<hash of the owner's DID>/.files/
+    DMS_HOME/work/volumes/<hash of the owner's DID>[-<key of a person of that site>]/.files/
         parts/ab/ab12..          a part
         bundles/<digest>/index   the names of all parts of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
@@ -29,6 +29,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import FILES_VOLUME, Bundle, digest_of, sized_parts
 from deployments.files.rules.entries import FILE, PART_BYTES, Entry, is_digest, text_of
+from node.volume.people import keeper_parts
 from workers.volume.folders import owner_folder
 
 INDEX, TREE = "index", "tree"
@@ -51,20 +52,35 @@ class Absent(Refusal):
 class Store:
     """The store of one owner. Several processes may use it at the same time."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, of_owner: Path | None = None) -> None:
         self.root = root
+        # The store beside the volumes. For a person of another site that is the one of the whole site.
+        self._of_owner = of_owner or root
         # The last shared part: the next small file lies in it, too.
         self._shared = ("", b"")
 
     @classmethod
     def of(cls, home: Path, owner_did: str) -> Store:
         """Return the store of an owner, which may have no files yet."""
-        return cls(owner_folder(home, owner_did) / FILES_VOLUME)
+        own, whole = (
+            owner_folder(home, did) / FILES_VOLUME for did in (owner_did, keeper_parts(owner_did)[0])
+        )
+        return cls(own, whole)
 
     @property
     def web(self) -> Path:
         """The folder of downloaded files."""
         return self.root / "web"
+
+    def _size_of_others(self) -> int:
+        """Return the size of the stores of the owning site's other people: the limit counts for all of them."""
+        owner = self._of_owner.parent
+        stores = {self._of_owner, *owner.parent.glob(f"{owner.name}-*/{self.root.name}")} - {self.root}
+        total = 0
+        for store in stores:
+            with suppress(FileNotFoundError):
+                total += int((store / "size").read_bytes() or 0)
+        return total
 
     @classmethod
     def having(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Store:
@@ -183,7 +199,7 @@ class Store:
 
     def begin(self, volume: str, digest: str) -> None:
         """Note that a volume has the files of this bundle, as far as the workload does not change them."""
-        with written(self.root / "begun" / volume) as file:
+        with written(self._of_owner / "begun" / volume) as file:
             _write(file, digest.encode() + b"\n")
             for part in self.bundle(digest).list:
                 _write(file, self.read(part))
@@ -191,7 +207,7 @@ class Store:
     def begun(self, volume: str) -> tuple[str, Iterator[Entry]]:
         """Return the digest and the entries with which a volume began; an empty text if that is unknown."""
         try:
-            file = (self.root / "begun" / volume).open("rb")
+            file = (self._of_owner / "begun" / volume).open("rb")
         except FileNotFoundError:
             return "", iter(())
         return file.readline().decode().strip(), map(Entry.parse, file)
@@ -271,11 +287,12 @@ class Store:
         try:
             fcntl.flock(file, fcntl.LOCK_EX)
             before = 0 if anew else int(os.pread(file, 20, 0) or 0)
-            if not anew and before + size > NUMBERS.files_of_owner_max_bytes:
+            held = before + self._size_of_others()
+            if not anew and held + size > NUMBERS.files_of_owner_max_bytes:
                 most = NUMBERS.files_of_owner_max_bytes
                 raise Refusal(
                     "files_full",
-                    f"your files on this site have {before} bytes; with this part they have more than {most}",
+                    f"your files on this site have {held} bytes; with this part they have more than {most}",
                     status=413,
                     hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
                 )

@@ -9,7 +9,6 @@ links.
 
 from __future__ import annotations
 
-import hashlib
 import math
 import os
 import posixpath
@@ -24,6 +23,7 @@ from typing import Any
 from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.rules.host_paths import reaches_engine
 from node.allowance.rules import HOST_PATHS, Way, covers, for_path
+from node.volume.people import folder_name
 from workers.executors.base import Cause, ExecutorError, Mount
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
@@ -32,7 +32,7 @@ SOCKET = "docker_socket"
 
 def owner_folder(home: Path, owner_did: str) -> Path:
     """Return the folder of the owner's volumes, which may not exist yet."""
-    return home / "work" / "volumes" / hashlib.sha256(owner_did.encode()).hexdigest()[:32]
+    return home / "work" / "volumes" / folder_name(owner_did)
 
 
 def volume_names(home: Path, owner_did: str) -> list[str]:

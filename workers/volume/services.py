@@ -38,7 +38,6 @@ from workers.runtime.threads import ThreadPool
 from workers.volume.folders import (
     folder_of,
     found_folders,
-    owner_folder,
     remove_folder,
     set_aside,
     used_bytes,
@@ -68,7 +67,7 @@ class Sizes:
         if not there and not Volume.objects.filter(node=node).exists():
             return
         volumes_set_aside(node, functools.partial(set_aside, root))
-        volumes_found(node, found_folders(root), lambda did: owner_folder(root, did).name)
+        volumes_found(node, found_folders(root))
         for row in Volume.objects.filter(node=node, delete_wanted=True):
             WALKS.take(("delete", row.pk), functools.partial(volume_remove, row))
         _settle_ended(node)

@@ -22,6 +22,7 @@ from deployments.services.timeline import begun_at
 from node.machine.rules.resources import Resources
 from node.machine.services.ledger import Granted, LedgerItem, commit
 from node.models import Node
+from node.volume.people import keeper
 
 
 def commit_placement(
@@ -108,7 +109,7 @@ def promise(
 def _item(deployment: Deployment, ensemble: Ensemble, node_name: str, name: str) -> LedgerItem:
     spec = ensemble.nodes[node_name]
     # The same owner, names and port inside lead to the same public port, also in a later deployment.
-    same = (deployment.owner.did, deployment.name, node_name, name)
+    same = (keeper(deployment.owner.did, deployment.person), deployment.name, node_name, name)
     drawn = [port for port in spec.ports if port.allocation == name and not port.public]
     return LedgerItem(
         allocation_id=allocation_id(deployment.pk, node_name, name),

@@ -16,6 +16,7 @@ from django.db.models import Q
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.version import reaches
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import for_release, part_of
 from deployments.models import Deployment, Share
@@ -30,6 +31,7 @@ from deployments.rules import states
 from deployments.services.unconfirmed_ends import ends_known, settle
 from node.models import Node, Peer
 from node.peers.exclusions import CODE as PEER_ENDED
+from node.volume.people import PEOPLE_SINCE, person_key
 
 State = Share.State
 COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
@@ -93,7 +95,8 @@ def _commitment(share: Share, now: datetime) -> dict[str, Any]:
     peers = {str(key): node.peer_id for key, node in nodes.items()}
     version = Peer.objects.filter(did=share.site).values_list("version", flat=True).first() or ""
     named = {item for name in share.nodes for item in ensemble.nodes[name].allocations}
-    return {
+    later = {"Person": person_key(deployment.owner.did, share.site)} if reaches(version, PEOPLE_SINCE) else {}
+    return later | {
         "Nonce": share.epoch,
         "Name": deployment.name,
         "Deadline": deadline_of(deployment, now).isoformat(),

@@ -50,6 +50,7 @@ class Commitment:
     name: str = ""
     deadline_at: datetime | None = None
     attempts: Mapping[str, int] = field(default_factory=dict)
+    person: str = ""
 
 
 def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str, Any]:
@@ -81,6 +82,7 @@ def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str,
             owner=invoker,
             orchestrator=first,
             site=invoker.did,
+            person=asked.person,
             name=(asked.name or ", ".join(ensemble.allocations))[:60],
             ensemble=ensemble.document(),
             metadata=dict(ensemble.metadata),

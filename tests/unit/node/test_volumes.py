@@ -17,6 +17,7 @@ from node.machine.services import ledger
 from node.machine.services.ledger import LedgerItem
 from node.models import Node, Volume
 from node.volume import services as volumes
+from node.volume.people import folder_name, keeper
 from node.volume.rules import charged, settled
 from tests.unit.node.machines import GIB, make_node
 
@@ -113,7 +114,9 @@ def test_a_walk_that_began_before_another_one_changes_nothing(node: Node) -> Non
 
 def test_folders_without_a_row_get_one_and_rows_without_a_folder_go(node: Node) -> None:
     gone = volume(node, "gone")
-    volumes.volumes_found(node, {("h1", "old"), ("h2", "lost")}, lambda did: "h1")
+    volumes.volumes_found(
+        node, {(folder_name(keeper(Identity.objects.get().did, "a" * 16)), "old"), ("h2", "lost")}
+    )
     rows = {row.name: row.owner for row in Volume.objects.all()}
     assert rows["lost"] is None and rows["old"] is not None
     assert not Volume.objects.filter(pk=gone.pk).exists()

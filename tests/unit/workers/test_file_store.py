@@ -14,6 +14,7 @@ import pytest
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.files.scan import scan
+from node.volume.people import keeper
 from workers.executors.base import Inside
 from workers.files.fetching import obtain
 from workers.files.store import Absent, Store
@@ -189,3 +190,15 @@ def test_parts_that_come_together_count_once_and_as_a_whole(
     with pytest.raises(Refusal, match="have 7 bytes"):
         store.add_all([b"1234", b"ab", b"cd"])
     assert store.read(store.add_all([b"567", b"abc"])[1]) == b"abc"
+
+
+def test_the_people_of_a_site_have_a_store_each_and_one_limit(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "files_of_owner_max_bytes", 10)
+    alice, bob = (Store.of(tmp_path, keeper("did:key:site", key * 16)) for key in "ab")
+    part = alice.add(b"123456")
+    assert bob.missing([part]) == [part]
+    with pytest.raises(Refusal, match="have 6 bytes"):
+        bob.add(b"abcdef")
+    assert Store.of(tmp_path, "did:key:another").add(b"abcdef")

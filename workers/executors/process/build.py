@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from capabilities.rules.numbers import Numbers
 from deployments.rules.confinement import violations
+from node.volume.people import keeper_parts
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.process.cgroups import Group
 from workers.executors.process.entry import STAGE
@@ -105,7 +106,7 @@ def prepare(
     folder: Folder, request: ExecutionRequest, group: Group, backend: str, numbers: Numbers
 ) -> dict[str, object]:
     """Create the folders of an execution, and return the document that its shim needs."""
-    ids = outer_ids(request.owner_did)
+    ids = outer_ids(keeper_parts(request.owner_did)[0])  # a volume may pass to another person of a site
     host = _HOSTNAME.sub("-", request.dns_name or "sandbox")[:63]
     folder.path.chmod(0o700)
     for name in ("etc", "scripts", "work", "root"):
