@@ -173,7 +173,8 @@ class DeploymentViewSet(viewsets.ReadOnlyModelViewSet[Deployment]):
     capability: ClassVar = {"events": "/dms/node/deployment/info", "": "/dms/node/deployment/list"}
     serializer_class = DeploymentSerializer
     queryset = Deployment.objects.none()
-    lookup_value_regex = "[^/]+"
+    # An id, a name or `owner/name`. A last part `events` is the action, so that name needs `events/?owner=`.
+    lookup_value_regex = "[^/]+(?:/(?!events/?$)[^/]+)*"
     filterset_fields: ClassVar = {
         "status": ["exact", "in"],
         "outcome": ["exact", "in"],
@@ -204,8 +205,9 @@ class DeploymentViewSet(viewsets.ReadOnlyModelViewSet[Deployment]):
         return DeploymentDetailSerializer if self.action == "retrieve" else super().get_serializer_class()
 
     def get_object(self) -> Deployment:
-        """Return a deployment by its id, the beginning of its id, or its name."""
-        return deployment_get(identity_of(self.request), self.kwargs["pk"])
+        """Return a deployment by its id, the beginning of its id, its name, or `owner/name`."""
+        owner, key = self.request.query_params.get("owner"), self.kwargs["pk"]
+        return deployment_get(identity_of(self.request), f"{owner}/{key}" if owner else key)
 
     @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:

@@ -15,6 +15,7 @@ from django.db.models import Exists, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import under
+from capabilities.people.naming import called, owner_called
 from capabilities.people.services import team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -35,6 +36,7 @@ from node.machine.rules.resources import Resources, sum_of
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
 ID_LENGTH = 64
+ID_SHORT = 8
 SHOWN = 5
 LATEST = 25
 DEMANDS_KEPT = 256
@@ -144,33 +146,63 @@ def exec_sessions_visible_to(identity: Identity) -> QuerySet[ExecSession]:
 
 
 def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
-    """Return a deployment by its id, by the first 8 or more characters of the id, or by its name.
+    """Return a deployment by its id, the first 8 or more characters of the id, its name, or `owner/name`.
 
-    A name means the deployment of that name that has not ended, else the newest one. Raise Refusal `not_found` if the
-    deployment does not exist or the identity may not see it: the two cases look the same. Raise `ambiguous`, with the
-    ids, if several deployments of that name have not ended. With `to`, the path of a behavior, raise `not_authorized`
-    if somebody shares the deployment with the identity, and that does not include this path.
+    `capabilities.people.naming` says whose a name means. Of theirs, it is the one that has not ended, else the newest
+    one. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the two cases look
+    the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior, raise
+    `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
     """
-    rows = visible_to(identity)
-    found = rows.filter(pk=key).first()
-    if found is None and 8 <= len(key) < ID_LENGTH:
-        matches = list(rows.filter(pk__startswith=key)[:2])
-        found = matches[0] if len(matches) == 1 else None
+    found = _find(identity, key)
     if found is None:
-        named = rows.filter(name=key).order_by("-created_at")
-        live = list(named.filter(status__in=states.UNFINISHED)[: SHOWN + 1])
-        if len(live) > 1:
-            raise _ambiguous(key, live)
-        found = live[0] if live else named.first()
-    if found is None:
-        refusal = not_found("deployment", key)
-        refusal.hint = (
-            f"give its name, its id, or the id's first 8 characters; {DMS} get deployments lists them"
-        )
-        raise refusal
+        raise _not_found(key)
     if to:
         demand_on(identity, found, to)
     return found
+
+
+def _find(identity: Identity, key: str) -> Deployment | None:
+    rows = visible_to(identity)
+    if found := rows.filter(pk=key).first():
+        return found
+    # Only the caller's own name comes before an id: anybody could call theirs like the beginning of one.
+    begun = list(rows.filter(_id_begins(key)).order_by("-created_at")[: SHOWN + 1])
+    if begun and not rows.filter(owner=identity, name=key).exists():
+        if len(begun) > 1:
+            raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
+        return begun[0]
+    named = called(rows, identity, key, what="deployments").order_by("-created_at")
+    live = list(named.filter(status__in=states.UNFINISHED)[: SHOWN + 1])
+    if len(live) > 1:
+        raise _ambiguous(f"named {key} have not ended", live)
+    return live[0] if live else named.first()
+
+
+def _id_begins(key: str) -> Q:
+    return Q(pk__startswith=key) if ID_SHORT <= len(key) <= ID_LENGTH else Q(pk__in=())
+
+
+def _not_found(key: str) -> Refusal:
+    refusal = not_found("deployment", key)
+    refusal.hint = (
+        f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} get deployments lists them"
+    )
+    return refusal
+
+
+def allocation_get(identity: Identity, key: str, name: str, to: str) -> Allocation:
+    """Return an allocation of the deployment `key`. Without a `name`, the key may end with `/ALLOCATION`.
+
+    So `a/b` has two readings. It is the allocation b if a is an id or the caller's own deployment with such an
+    allocation, or if a is no owner. A deployment that somebody shares thus never hides an owner.
+    """
+    head, _, tail = key.rpartition("/")
+    if head and not name:
+        mine = Q(allocations__name=tail.rpartition(".")[2]) | Q(allocations=None)
+        certain = visible_to(identity).filter(_id_begins(head) | (Q(owner=identity, name=head) & mine))
+        if certain.exists() or (owner_called(head) is None and _find(identity, key) is None):
+            key, name = head, tail
+    return allocation_of(deployment_get(identity, key, to), name)
 
 
 def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
@@ -200,12 +232,12 @@ def demand_on(identity: Identity, deployment: Deployment, path: str) -> None:
         )
 
 
-def _ambiguous(name: str, matches: list[Deployment]) -> Refusal:
-    ids = ", ".join(f"{row.pk[:8]} ({row.status})" for row in matches[:SHOWN])
+def _ambiguous(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> Refusal:
+    ids = ", ".join(f"{row.pk[:shown]} ({row.status})" for row in matches[:SHOWN])
     count = f"{len(matches)}" if len(matches) <= SHOWN else f"more than {SHOWN}"
     return Refusal(
         "ambiguous",
-        f"{count} deployments named {name} have not ended",
+        f"{count} deployments {fact}",
         status=409,
         hint=f"give the id; the newest first: {ids}",
     )

@@ -22,6 +22,8 @@ urlpatterns = [
     path("<str:pk>/allocation/", views.deployment_allocation, name="deployment-allocation"),
     path("<str:pk>/start/", views.deployment_start, name="deployment-start"),
     path("<str:pk>/share/", views.deployment_share, name="deployment-share"),
+    path("<str:pk>/leave/", views.deployment_leave, name="deployment-leave"),
     path("<str:pk>/files/<str:allocation>/", browse_views.allocation_files, name="allocation-files"),
     path("<str:pk>/shutdown/", views.deployment_shutdown, name="deployment-shutdown"),
+    path("<str:owner>/<str:name>/", views.deployment_named),
 ]

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
@@ -26,10 +26,10 @@ from deployments.price.services import price_here
 from deployments.rules import states
 from deployments.secret.rules.references import secrets_of
 from deployments.secret.services import secrets_missing
-from deployments.selectors import lacks_on, visible_to
+from deployments.selectors import deployment_get, lacks_on, visible_to
 from deployments.services.teams import own_teams
 from deployments.sharing.rules import Level
-from deployments.sharing.selectors import colleagues, parties
+from deployments.sharing.selectors import colleagues, levels_of, parties
 from deployments.template.views import beginning, form_of, values_in
 from deployments.translate import Translation, services_of, translate
 from node.actors import invocation
@@ -48,6 +48,7 @@ SHUTDOWN = "/dms/node/deployment/shutdown"
 START = "/dms/node/deployment/start"
 ALLOCATION_ACTS = {"restart": "restarted", "stop": "stopped"}
 DELETE = "/dms/node/deployment/delete"
+LEAVE = "/dms/node/deployment/share/leave"
 SHARE = "/dms/node/deployment/share"
 PROJECT_MAX = 60
 COLUMNS = (("name", "Deployment"), ("status", "State"), ("owner", "Owner"))
@@ -72,12 +73,13 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
 @require_safe
 @login_required
 def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
-    """Show one deployment."""
+    """Show one deployment. A name or the beginning of an id leads to the address with its id."""
     demand(request, INFO)
     identity = identity_of(request)
-    deployment = get_object_or_404(
-        visible_to(identity).select_related("owner", "orchestrator", "team__organisation"), pk=pk
-    )
+    rows = visible_to(identity).select_related("owner", "orchestrator", "team__organisation")
+    deployment = rows.filter(pk=pk).first()
+    if deployment is None:
+        return deployment_named(request, pk)
     context = {
         "page": deployment_page(deployment, request.GET.get("event", ""), request.GET.dict()),
         "figures": figures(deployment) if invocation.may(identity, STATS) else None,
@@ -87,8 +89,24 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "may_delete": invocation.may(identity, DELETE) and not lacks_on(identity, deployment, DELETE),
         "sees_peers": invocation.may(identity, SEES_PEERS),
         "sharing": _sharing(identity, deployment),
+        "may_leave": deployment.pk in levels_of(identity),
     }
     return render(request, "deployments/detail.html", context)
+
+
+@require_safe
+@login_required
+def deployment_named(request: HttpRequest, name: str, owner: str = "") -> HttpResponse:
+    """Lead to the deployment that a name means, or to the list if it is not clear which one that is."""
+    demand(request, INFO)
+    key = f"{owner}/{name}" if owner else name
+    try:
+        return redirect("deployment", pk=deployment_get(identity_of(request), key).pk)
+    except Refusal as refusal:
+        if refusal.code == "not_found":
+            raise Http404(refusal.detail) from refusal
+        messages.error(request, refusal.told)
+        return redirect("deployments")
 
 
 def _sharing(identity: Identity, deployment: Deployment) -> dict[str, object] | None:
@@ -114,6 +132,17 @@ def deployment_share(request: HttpRequest, pk: str) -> HttpResponse:
         names = ", ".join(one["Name"] for one in answer["Shared"]) or "nobody"
         messages.info(request, f"{deployment.name} is shared with {names}.")
     return redirect("deployment", pk=pk)
+
+
+@require_POST
+@login_required
+def deployment_leave(request: HttpRequest, pk: str) -> HttpResponse:
+    """Give up a deployment that somebody shares with the person."""
+    deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        answer = invoke(request, LEAVE, {"ID": deployment.pk})
+        messages.info(request, f"{answer['Name']} is no longer shared with you.")
+    return redirect("deployments")
 
 
 @require_POST

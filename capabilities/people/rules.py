@@ -28,6 +28,7 @@ OWN = (
     "/dms/cap/inspect",
     "/dms/cap/waive",
     "/dms/me",
+    "/dms/node/deployment/share/leave",
     "/dms/organisation/join",
     "/dms/organisation/member",
     "/dms/organisation/open",

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from django.db.models import Q, QuerySet
 
+from capabilities.people.naming import called
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.container.messages import ContainerItem
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE
 from deployments.rules import states
-from deployments.selectors import allocations_visible_to
+from deployments.selectors import allocations_visible_to, visible_to
 from node.actors.registry import Call
 from node.machine.rules.resources import Resources
 from node.models import ForeignContainer
@@ -88,11 +89,13 @@ def find(call: Call, key: str, executor: str = "") -> Allocation:
     Otherwise raises Refusal, which says whether the container is external, has ended, or does not exist.
     """
     rows = own_rows(call, executor)
-    named = Q(pk=key) | Q(execution_id=key) | Q(name=key) | Q(deployment__name=key)
-    if "." in key:
-        node, _, name = key.partition(".")
-        named |= Q(ensemble_node=node, name=name)
-    found = list(rows.filter(named)[: SHOWN + 1]) or [row for row in rows if container_name(row) == key]
+    found = [row for row in rows if key in (row.pk, row.execution_id, container_name(row))]
+    if not found:
+        # A name of the caller's own means nobody else's container, also after its end.
+        own = Q(name=key) | Q(allocations__in=Allocation.objects.filter(_named(key)))
+        if visible_to(call.invoker).filter(own, owner=call.invoker).exists():
+            rows = rows.filter(owner=call.invoker)
+        found = list(called(rows, call.invoker, key, what="containers", named=_named)[: SHOWN + 1])
     if len(found) > 1:
         ids = ", ".join(row.execution_id for row in found[:SHOWN])
         raise Refusal(
@@ -108,6 +111,12 @@ def find(call: Call, key: str, executor: str = "") -> Allocation:
     refusal = not_found("container", key)
     refusal.hint = f"{DMS} actor cmd /dms/node/container/list shows what runs here"
     raise refusal
+
+
+def _named(key: str) -> Q:
+    """Return the filter for allocations with this name, as `node.allocation` too, or in a deployment with it."""
+    node, _, name = key.partition(".")
+    return Q(name=key) | Q(deployment__name=key) | Q(ensemble_node=node, name=name)
 
 
 def _refuse_external(call: Call, key: str) -> None:

@@ -13,7 +13,7 @@ from deployments.exec.services import EXEC, exec_ask
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
-from deployments.selectors import allocation_of, deployment_get
+from deployments.selectors import allocation_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -93,9 +93,7 @@ class ExecResponse(Message):
 @behavior(EXEC, request=ExecRequest, response=ExecResponse, changes=True)
 def allocation_exec(call: Call, request: ExecRequest) -> ExecResponse:
     """Run a command inside a running allocation. The response contains a ticket for the WebSocket of its terminal."""
-    allocation = allocation_of(
-        deployment_get(call.invoker, request.ensemble_id, to=call.path), request.allocation_name
-    )
+    allocation = allocation_get(call.invoker, request.ensemble_id, request.allocation_name, call.path)
     if call.source == "peer":
         raise Refusal(
             "exec_needs_login",

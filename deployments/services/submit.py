@@ -122,7 +122,7 @@ def deployment_submit(
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config = with_images(with_logins(owner, given.parsed.required()))
+    config = with_images(owner, with_logins(owner, given.parsed.required()))
     refuse_unready(owner, node, config)
     seconds = deadline_seconds(deadline_s)
     wait_s = _queue_seconds(queue_s) if queue else None

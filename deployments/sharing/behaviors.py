@@ -1,13 +1,14 @@
-"""The behavior that shares a deployment."""
+"""The behaviors that share a deployment, and leave a shared one."""
 
 from __future__ import annotations
 
 from pydantic import Field
 
+from capabilities.people.naming import full_name
 from deployments.selectors import deployment_get
 from deployments.sharing.rules import Level
 from deployments.sharing.selectors import parties
-from deployments.sharing.services import share
+from deployments.sharing.services import leave, share
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -54,3 +55,24 @@ def deployment_share(call: Call, request: ShareRequest) -> ShareResponse:
         id=deployment.pk,
         shared=[PartyEntry(name=one.name, level=one.level, team=one.team) for one in parties(deployment)],
     )
+
+
+class LeaveRequest(Message):
+    """A deployment that somebody shares with the caller."""
+
+    id: str = Field(alias="ID")
+
+
+class LeaveResponse(Message):
+    """The deployment that is no longer shared with the caller."""
+
+    id: str = Field(alias="ID")
+    name: str = Field(alias="Name", description="As OWNER/NAME.")
+
+
+@behavior("/dms/node/deployment/share/leave", request=LeaveRequest, response=LeaveResponse, changes=True)
+def deployment_leave(call: Call, request: LeaveRequest) -> LeaveResponse:
+    """Give up what somebody shares with the caller, at any level. The deployment itself does not change."""
+    deployment = deployment_get(call.invoker, request.id)
+    leave(deployment, call.invoker)
+    return LeaveResponse(id=deployment.pk, name=full_name(deployment.owner, deployment.name))

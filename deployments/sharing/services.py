@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.db import transaction
 
 from capabilities.models import Identity
-from capabilities.people.services import identity_named
+from capabilities.people.services import identity_named, team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Sharing
 from deployments.services.teams import demand_owner, own_team, team_set
@@ -28,12 +28,28 @@ def share(deployment: Deployment, name: str, level: Level | None, *, actor: Iden
         raise Refusal(
             "invalid_request", f"{deployment.name} cannot be shared with {person}, who {why}", status=422
         )
+    _person_set(deployment, person, level, actor=actor)
+
+
+def leave(deployment: Deployment, person: Identity) -> None:
+    """End the sharing of a deployment with a person at their own request."""
+    if not deployment.sharings.filter(identity=person).exists():
+        refusal = _not_shared(deployment, str(person))
+        if deployment.owner_id == person.pk:
+            refusal.hint = "this one is your own; name that of another person as OWNER/NAME"
+        elif deployment.team_id in team_ids(person):
+            refusal.hint = f"it is shared with the team {deployment.team}; ask {deployment.owner} to end that"
+        raise refusal
+    _person_set(deployment, person, None, actor=person)
+
+
+def _person_set(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:
     with transaction.atomic():
         Deployment.objects.select_for_update().get(pk=deployment.pk)
         announce(deployment)
         if level is None:
             if not deployment.sharings.filter(identity=person).delete()[0]:
-                raise _not_shared(deployment, name)
+                raise _not_shared(deployment, str(person))
             text = f"no longer shared with {person}"
         else:
             Sharing.objects.update_or_create(

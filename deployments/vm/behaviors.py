@@ -69,7 +69,7 @@ def vm_list(call: Call, request: VmListRequest) -> VmListResponse:
 
 @behavior("/dms/node/vm/image/add", request=VmImageAddRequest, response=VmImageItem, changes=True)
 def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
-    """Keep a disk image under a name that all ensembles on this site can use."""
+    """Keep a disk image under a name of the caller. All ensembles on this site can use it."""
     if bool(request.url) == bool(request.bundle) or bool(request.url) != bool(request.checksum):
         raise Refusal("invalid_request", "give either Bundle, or URL and Checksum", status=422)
     row = image_add(

@@ -8,7 +8,7 @@ from pydantic import Field, StringConstraints
 
 from deployments.container.messages import ContainerItem
 from deployments.ensemble.members.container import CHECKSUMS
-from deployments.ensemble.members.machine import NAME
+from deployments.ensemble.members.machine import FULL_NAME, NAME
 from deployments.files.messages import Digest
 from deployments.messages import AGREED_SAYS
 from node.actors.rules.message import Message
@@ -130,7 +130,7 @@ class VmImageListResponse(Message):
 class VmImageDeleteRequest(Message):
     """The image to delete."""
 
-    name: Name = Field(alias="Name")
+    name: str = Field(alias="Name", pattern=f"^{FULL_NAME.pattern}$", description="Its name, or OWNER/NAME.")
 
 
 class VmImageDeleteResponse(Message):

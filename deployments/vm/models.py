@@ -7,10 +7,11 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from capabilities.people.naming import full_name
 
 
 class VmImage(Recorded):
-    """A disk image of virtual machines that everybody on the site can use by its name.
+    """A disk image of virtual machines that everybody on the site can use, as `owner/name` or by its name.
 
     It is an uploaded file (`bundle`), or one from the web (`url`), which each node downloads when it needs it. The host
     node does so at once:
@@ -28,7 +29,7 @@ class VmImage(Recorded):
     # The audit log leaves out what is measured.
     not_recorded = ("state", "progress", "size_bytes")
 
-    name = models.CharField(max_length=63, unique=True)
+    name = models.CharField(max_length=63)
     owner = models.ForeignKey(
         Identity,
         null=True,
@@ -50,6 +51,12 @@ class VmImage(Recorded):
     class Meta:
         verbose_name = "VM image"
         ordering = ["name"]
+        constraints = [models.UniqueConstraint(fields=["name", "owner"], name="vm_image_once_for_an_owner")]
 
     def __str__(self) -> str:
         return self.name
+
+    @property
+    def full_name(self) -> str:
+        """The name that means this image for everybody."""
+        return full_name(self.owner, self.name)

@@ -9,6 +9,7 @@ from typing import Any, Final
 from django.db import IntegrityError, transaction
 
 from capabilities.models import Identity
+from capabilities.people.naming import called
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
@@ -24,7 +25,7 @@ VM: Final = "vm"
 
 
 def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
-    """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the name is taken."""
+    """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the owner has it already."""
     most = NUMBERS.vm_images_max_count
     if VmImage.objects.count() >= most:
         detail = f"this site keeps at most {most} disk images"
@@ -44,7 +45,7 @@ def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: st
     except IntegrityError:
         raise Refusal(
             "name_taken",
-            f"this site has an image {name} already",
+            f"{owner} has an image {name} already",
             status=409,
             hint=f"choose another name, or delete it first: {DMS} vm image delete {name}",
         ) from None
@@ -53,7 +54,7 @@ def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: st
 
 def image_delete(identity: Identity, name: str) -> VmImage:
     """Delete an image's name. Raise Refusal if somebody else has added it. Virtual machines that use it stay."""
-    row = VmImage.objects.filter(name=name).first()
+    row = _image(identity, name)
     if row is None:
         raise not_found("image", name)
     if row.owner_id != identity.pk and not sees_all(identity):
@@ -67,24 +68,28 @@ def image_delete(identity: Identity, name: str) -> VmImage:
     return row
 
 
-def with_images(ensemble: Ensemble) -> Ensemble:
+def _image(identity: Identity, name: str) -> VmImage | None:
+    return called(VmImage.objects.all(), identity, name, what="disk images").first()
+
+
+def with_images(owner: Identity, ensemble: Ensemble) -> Ensemble:
     """Return the ensemble with the files of the images that it names. Raise Refusal if one is unknown."""
     allocations = dict(ensemble.allocations)
     for key, spec in ensemble.allocations.items():
         if spec.executor == VM:
-            params = _with_files(spec.execution.params, f"allocations.{key}.execution")
+            params = _with_files(owner, spec.execution.params, f"allocations.{key}.execution")
             allocations[key] = replace(spec, execution=replace(spec.execution, params=params))
     return replace(ensemble, allocations=allocations)
 
 
-def _with_files(params: Mapping[str, Any], path: str) -> dict[str, Any]:
+def _with_files(owner: Identity, params: Mapping[str, Any], path: str) -> dict[str, Any]:
     files = list(params.get(FILES) or ())
 
     def found(disk: Mapping[str, Any], place: str, path: str) -> dict[str, Any]:
         name = str(disk.get(IMAGE) or "/")
         if name.startswith("/"):
             return dict(disk)
-        files.append({"path": place} | _file(name, path))
+        files.append({"path": place} | _file(owner, name, path))
         return {**disk, IMAGE: place}
 
     done = found(params, f"{PLACE}/{IMAGE}", path)
@@ -96,9 +101,9 @@ def _with_files(params: Mapping[str, Any], path: str) -> dict[str, Any]:
     return done | ({FILES: files} if files else {})
 
 
-def _file(name: str, path: str) -> dict[str, Any]:
+def _file(owner: Identity, name: str, path: str) -> dict[str, Any]:
     """Return the file of a named image, as a member of `files`. Raise Refusal if there is none."""
-    row = VmImage.objects.filter(name=name).first()
+    row = _image(owner, name)
     if row is None:
         raise Refusal(
             "image_missing",

@@ -32,6 +32,6 @@ def vm_image_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete the name of an image."""
     row = get_object_or_404(VmImage, pk=pk)
     with refusals_told(request):
-        invoke(request, DELETE, {"Name": row.name})
+        invoke(request, DELETE, {"Name": row.full_name})
         messages.info(request, f"The disk image {row} is deleted.")
     return redirect("images")

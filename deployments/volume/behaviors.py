@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
+from capabilities.people.naming import called
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.browse.rules import PATH_MAX, FileWork, path_checked
@@ -66,7 +67,7 @@ class VolumeListResponse(Message):
 class VolumeInfoRequest(Message):
     """The volume to show. Node and owner are needed only if several volumes have that name."""
 
-    name: str = Field(alias="Name", min_length=1, max_length=128)
+    name: str = Field(alias="Name", min_length=1, max_length=300, description="Its name, or OWNER/NAME.")
     node: str = Field("", alias="Node", description="Name, id, peer id or DID of its node.")
     owner: str = Field("", alias="Owner", max_length=160, description="DID or name of its owner.")
 
@@ -210,14 +211,11 @@ def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse
 
 
 def _find(call: Call, request: VolumeInfoRequest) -> Volume:
-    rows = volumes_visible_to(call.invoker).filter(name=request.name)
+    key = f"{request.owner}/{request.name}" if request.owner else request.name
+    rows = volumes_visible_to(call.invoker)
     if request.node:
         rows = rows.filter(node=node_named(request.node))
-    found = list(rows.order_by("pk")[: SHOWN + 1])
-    if request.owner:
-        found = [row for row in found if row.owner and request.owner in (row.owner.did, row.owner.name)]
-    elif mine := [row for row in found if row.owner_id == call.invoker.pk]:
-        found = mine
+    found = list(called(rows, call.invoker, key, what="volumes").order_by("pk")[: SHOWN + 1])
     if not found:
         refusal = not_found("volume", request.name)
         refusal.hint = f"{DMS} volume list shows the volumes that you may see"

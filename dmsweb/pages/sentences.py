@@ -83,6 +83,7 @@ PHRASES: Final[dict[str, Phrase]] = {
         Either("Level", "", "share {ID:deployment} with {With}", "stop sharing {ID:deployment} with {With}"),
         "look up with whom {ID:deployment} is shared",
     ),
+    "/dms/node/deployment/share/leave": "leave the shared {ID:deployment}",
     "/dms/node/deployment/shutdown": "stop {ID:deployment}",
     "/dms/node/deployment/start": "start {ID:deployment} again",
     "/dms/node/deployment/team": Either(

@@ -35,6 +35,8 @@ PLACE: Final = "/files"
 IMAGE, KERNEL, INITRD = "image", "kernel_image", "initrd"
 # The name of an image that the site keeps.
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
+# The same with its owner before it, if it is to be that of another person.
+FULL_NAME: Final = re.compile(rf"(?:[\w@+][\w.@+:-]{{0,159}}/)?{NAME.pattern}")
 KERNEL_ARGS = "kernel_args"
 # Ask for a node that runs guests on its own processor.
 KVM: Final = "kvm"
@@ -106,7 +108,7 @@ def _file(one: Fields, key: str, place: str, files: list[dict[str, Any]]) -> str
     if key == IMAGE and is_web(text):
         files.append({"path": place} | read_download(one, key, text))
         return place
-    if text and not text.startswith("/") and not (key == IMAGE and NAME.fullmatch(text)):
+    if text and not text.startswith("/") and not (key == IMAGE and FULL_NAME.fullmatch(text)):
         said = f"{text[:80]!r} is neither an uploaded file nor an absolute path"
         one.error(key, said, f"write `{key}: ${{folder:{text[:80]}}}`, which uploads it")
     return text

@@ -14,15 +14,17 @@ SHOWN = 100
 
 
 def deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str) -> list[str]:
-    """Return the names of the newest deployments that begin with the typed letters."""
+    """Return the names of the newest deployments that begin with the typed letters; after a slash, `owner/name`."""
+    _, slash, word = incomplete.rpartition("/")
     session = ctx.find_object(Session) or Session()
     for options in (ctx.parent.params if ctx.parent else {}, ctx.params):
         apply(session, options)
     try:
         use_login(session)
         rows: list[dict[str, Any]] = session.client.send(
-            "GET", "/deployments/", params={"limit": SHOWN, "search": incomplete}, timeout_s=TIMEOUT_S
+            "GET", "/deployments/", params={"limit": SHOWN, "search": word}, timeout_s=TIMEOUT_S
         )["items"]
     except (Refusal, OSError, ValueError):
         return []
-    return [name for name in dict.fromkeys(row["name"] for row in rows) if name.startswith(incomplete)]
+    names = [row["name"] for row in rows] + [f"{row['owner_name']}/{row['name']}" for row in rows if slash]
+    return [name for name in dict.fromkeys(names) if name.startswith(incomplete)]

@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
+from urllib.parse import quote
 
 import click
 
@@ -79,6 +80,11 @@ class Session:
     def get(self, path: str, **params: Any) -> dict[str, Any]:
         """Read a resource below /api/v1. Raises Refusal."""
         return self.client.get(path, **params)
+
+    def deployment(self, key: str) -> dict[str, Any]:
+        """Read a deployment by its id, its name or `owner/name`. Raises Refusal."""
+        owner, _, name = key.rpartition("/")
+        return self.get(f"/deployments/{quote(name)}/", **({"owner": owner} if owner else {}))
 
     def pages(self, path: str, *, start: int = 0, **params: Any) -> list[dict[str, Any]]:
         """Return the items of all pages of a list below /api/v1, from number `start` on."""

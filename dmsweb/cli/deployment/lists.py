@@ -35,7 +35,7 @@ def events(
     """Print one page of events, newest first, or with `export` all of them as JSON Lines or CSV."""
     now = datetime.now(UTC)
     params: dict[str, Any] = {
-        "deployment": deployment and session.get(f"/deployments/{deployment}/")["id"],
+        "deployment": deployment and session.deployment(deployment)["id"],
         "allocation": allocation,
         "node__name": node,
         "kind__in": kind,
@@ -138,7 +138,7 @@ def get(
     ended = what == "deployments" and status in OUTCOMES
     params["verdict" if what == "bids" else "outcome" if ended else "status"] = status
     if of:
-        found = session.get(f"/deployments/{of}/")["id"]
+        found = session.deployment(of)["id"]
         params["request__deployment" if what == "bids" else "deployment"] = found
         if what == "bids":
             params["ordering"] = sort or "-request__round,ensemble_node,cost"

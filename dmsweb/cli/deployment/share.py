@@ -16,8 +16,15 @@ from dmsweb.cli.common.session import Session, verb
 @click.argument("name", metavar="[WITH]", required=False, default="")
 @click.option("--may", "level", type=click.Choice(["see", "use", "manage"]), default="see", show_default=True)
 @click.option("--stop", is_flag=True, help="End the sharing with this person or team.")
-def share(session: Session, deployment: str, name: str, level: str, stop: bool) -> None:
-    """Invoke /dms/node/deployment/share."""
+@click.option("--leave", is_flag=True, help="Give up a deployment that somebody shares with you.")
+def share(session: Session, deployment: str, name: str, level: str, stop: bool, leave: bool) -> None:
+    """Invoke /dms/node/deployment/share, or /dms/node/deployment/share/leave."""
+    if leave:
+        if name or stop:
+            raise click.UsageError("--leave takes only the deployment; --stop ends the sharing with others")
+        left = session.call("/dms/node/deployment/share/leave", {"ID": deployment})
+        session.show(left, lambda out: out.line(f"{left['Name']} is no longer shared with you"))
+        return
     if stop and not name:
         raise click.UsageError("--stop needs the name of a person or a team")
     payload: dict[str, Any] = {"ID": deployment, "With": name} | ({} if stop else {"Level": level})

@@ -103,7 +103,7 @@ def show(session: Session, deployment: str) -> None:
 
 def everything(session: Session, deployment: str) -> dict[str, Any]:
     """Return a deployment with all its `allocations` (named `node.allocation`), `events` and `shares`."""
-    document = session.get(f"/deployments/{deployment}/")
+    document = session.deployment(deployment)
     allocations = session.pages("/allocations/", deployment=document["id"], ordering="level")
     for item in allocations:
         item["name"] = f"{item['ensemble_node']}.{item['name']}"

@@ -21,7 +21,7 @@ MESSAGE_BYTES = 1 << 19
 
 @verb(
     "cp",
-    help="Copy files from or to an allocation: NAME:/path or NAME/ALLOCATION:/path on one side, a path of this "
+    help="Copy files from or to an allocation: [OWNER/]NAME[/ALLOCATION]:/path on one side, a path of this "
     "machine on the other. `-` is a tar archive on stdin or stdout. DIR/. copies what is in DIR.",
 )
 @click.argument("source")
@@ -42,22 +42,21 @@ def copy(session: Session, source: str, target: str) -> None:
     session.exit(code)
 
 
-Side = tuple[str, str, str]
+Side = tuple[str, str]
 
 
 def _remote(text: str) -> Side | None:
-    """Return the deployment, the allocation and the path of NAME/ALLOCATION:/path; None for a path of this machine."""
+    """Return the two parts of NAME:/path; None for a path of this machine. The site reads the slashes in NAME."""
     name, colon, path = text.partition(":")
     if not colon or not name or text.startswith((".", "/")):
         return None
-    deployment, _, allocation = name.partition("/")
-    return deployment, allocation, path or "/"
+    return name, path or "/"
 
 
-def _download(session: Session, deployment: str, allocation: str, path: str, target: str) -> int:
+def _download(session: Session, deployment: str, path: str, target: str) -> int:
     from dmsweb.cli.files.work import Work
 
-    with Work(session, deployment, allocation, "pack", path) as work:
+    with Work(session, deployment, "pack", path) as work:
         work.end_input()
         facts = work.facts()
         size = facts["size"] if facts["type"] == "file" else None
@@ -76,7 +75,7 @@ def _download(session: Session, deployment: str, allocation: str, path: str, tar
     return code
 
 
-def _upload(session: Session, source: str, deployment: str, allocation: str, path: str) -> int:
+def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     from dmsweb.cli.files.work import Work
 
     left_out: list[str] = []
@@ -86,7 +85,7 @@ def _upload(session: Session, source: str, deployment: str, allocation: str, pat
     else:
         facts, chunks = packed(_machine(), _absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
-    with Work(session, deployment, allocation, "unpack", path) as work:
+    with Work(session, deployment, "unpack", path) as work:
         with _progress(session, size) as seen:
             for chunk in _gathered(chunks):
                 work.write(chunk)

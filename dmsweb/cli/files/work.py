@@ -25,9 +25,9 @@ FILE_BUFFER_BYTES = 1 << 18
 class Work:
     """One piece of work. Its output is a line of facts and then content, which `read` returns."""
 
-    def __init__(self, session: Session, deployment: str, allocation: str, act: str, path: str) -> None:
+    def __init__(self, session: Session, deployment: str, act: str, path: str) -> None:
         self._session = session
-        asked = {"EnsembleID": deployment, "AllocationName": allocation, "Command": [path], "Files": act}
+        asked = {"EnsembleID": deployment, "Command": [path], "Files": act}
         try:
             self._path = session.call(EXEC, asked)["Path"]
         except Refusal as refusal:

@@ -90,7 +90,7 @@ def _wait(session: Session, name: str, item: dict[str, str]) -> dict[str, str]:
             session.output.log(told)
         rest(began)
         rows = session.call("/dms/node/vm/image/list")["Images"]
-        found = next((row for row in rows if row["Name"] == name), None)
+        found = next((row for row in rows if (row["Name"], row["Owner"]) == (name, item["Owner"])), None)
         if found is None:
             raise Refusal("not_found", f"somebody has deleted the image {name}")
         item = found

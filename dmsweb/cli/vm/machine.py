@@ -10,6 +10,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.container import is_web
+from deployments.ensemble.members.machine import FULL_NAME
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, moment, table
@@ -119,7 +120,7 @@ def _image(session: Session, source: str, checksum: str) -> str:
         demand_checksum(checksum)
     elif Path(source).is_file():
         return upload(session, Path(source).resolve(), source).digest
-    elif "/" in source:
+    elif "/" in source and not FULL_NAME.fullmatch(source):
         raise Refusal("file_unreadable", f"there is no file {source}")
     return source
 

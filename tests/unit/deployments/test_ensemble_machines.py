@@ -97,7 +97,7 @@ def test_a_guest_has_time_to_boot() -> None:
     ("execution", "members", "where", "said"),
     [
         (
-            {"image": "images/disk.qcow2"},
+            {"image": "./images/disk.qcow2"},
             {},
             "execution.image",
             "neither an uploaded file nor an absolute path",

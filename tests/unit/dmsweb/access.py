@@ -40,6 +40,7 @@ D: /dms/node/allocation/inbox/start
 V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
 V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share
+V: /dms/node/deployment/share/leave
 D: /dms/node/deployment/start /dms/node/deployment/team /dms/node/vm/start/custom /dms/node/vm/stop
 D: /dms/node/deployment/files/git
 D: /dms/node/deployment/files/add /dms/node/deployment/files/complete /dms/node/deployment/files/missing
@@ -120,7 +121,9 @@ V: deployments/new/ jobs/ nodes/ nodes/<uuid:pk>/ nodes/<uuid:pk>/samples/ peers
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/ api/v1/allocations/(?P<pk>[/]+)/attempts/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/samples/
-TEAM_V: api/v1/deployments/(?P<pk>[/]+)/ api/v1/deployments/(?P<pk>[/]+)/events/ deployments/<str:pk>/
+TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/ deployments/<str:pk>/
+TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/events/ POST:deployments/<str:pk>/leave/
+TEAM_V: deployments/<str:owner>/<str:name>/
 TEAM_V: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
 TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
 V: open/<str:name>/

@@ -181,9 +181,12 @@ def path_of(scene: Scene, route: str) -> str:
     }
     kind = route.removeprefix("api/v1/").split("/")[0]
     route = "" if route == START else route
+    route = route.replace("<str:owner>/<str:name>", f"alice/{scene.deployment.name}")
     route = route.replace("<str:secret>", scene.invitation)
     path = re.sub(
-        r"\(\?P<(\w+)>(?:[^()]|\([^)]*\))*\)|<(?:\w+:)?(\w+)>", lambda m: _value(m, known.get(kind)), route
+        r"\(\?P<(\w+)>(?:[^()]|\((?:[^()]|\([^)]*\))*\))*\)|<(?:\w+:)?(\w+)>",
+        lambda m: _value(m, known.get(kind)),
+        route,
     )
     return "/" + path
 
@@ -215,7 +218,7 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
     if answer.status_code in {401, 403}:
         return True
     if answer.status_code == 404:
-        return scene.deployment.pk in path or scene.node in path
+        return scene.deployment.pk in path or "/alice/" in path or scene.node in path
     told = AuditEntry.objects.order_by("-pk")[: AuditEntry.objects.count() - before]
     return any(entry.reason.startswith("not_authorized") for entry in told)
 

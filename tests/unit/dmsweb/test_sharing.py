@@ -103,3 +103,31 @@ def test_a_team_may_do_no_more_than_the_level(people, shared):
     ]
     shared("manage", "lab/vision")
     ask(people.identity("charlie"), SHUTDOWN, ID=deployment.pk)
+
+
+@pytest.mark.parametrize("role", ["viewer", "deployer"])
+def test_a_recipient_leaves_a_share(people, shared, role):
+    ask(people.identity("alice"), "/dms/user/role", Name="charlie", Role=role)
+    deployment = shared("see")
+    left = ask(people.identity("charlie"), f"{SHARE}/leave", ID=deployment.name)
+    assert left == {"ID": deployment.pk, "Name": f"bob/{deployment.name}"}
+    assert deployment not in visible_to(people.identity("charlie"))
+    assert ask(people.identity("bob"), SHARE, ID=deployment.pk)["Shared"] == []
+    assert deployment.events.filter(text="no longer shared with charlie, by charlie").exists()
+
+
+def test_only_a_recipient_can_leave(people, shared):
+    deployment = shared("see")
+    for name in ("alice", "bob"):
+        with pytest.raises(Refusal, match=f"is not shared with {name}"):
+            ask(people.identity(name), f"{SHARE}/leave", ID=deployment.pk)
+    assert deployment in visible_to(people.identity("charlie"))
+
+
+def test_the_page_of_a_recipient_leaves_the_share(people, shared):
+    where = f"/deployments/{shared('see').pk}/"
+    assert b"leave-dialog" not in people.client("bob").get(where).content
+    client = people.client("charlie")
+    assert b"leave-dialog" in client.get(where).content
+    assert b"is no longer shared with you" in client.post(f"{where}leave/", follow=True).content
+    assert client.get(where).status_code == 404
