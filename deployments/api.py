@@ -27,6 +27,7 @@ from deployments.selectors import (
     events_visible_to,
     needed_by,
     visible_to,
+    warnings_of,
 )
 from deployments.services.unconfirmed_ends import unreached
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -131,6 +132,13 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     unreached = serializers.SerializerMethodField(
         help_text="Sites and nodes that could not be told yet to stop their part of the deployment."
     )
+    warnings = serializers.SerializerMethodField(
+        help_text="What follows from where its allocations are: path, line, column, message, hint."
+    )
+
+    def get_warnings(self, row: Deployment) -> list[dict[str, Any]]:
+        """Return the warnings about its placement."""
+        return [problem.document() for problem in warnings_of(row)]
 
     def get_unreached(self, row: Deployment) -> list[str]:
         """Return the names of the sites and nodes that could not be told yet to stop."""
@@ -149,6 +157,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
             *DeploymentSerializer.Meta.fields,
             "reasons",
             "unreached",
+            "warnings",
             "source",
             "ensemble",
             "manifest",

@@ -32,7 +32,7 @@ from deployments.selectors import (
 from deployments.services.removal import deployments_delete
 from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
-from deployments.services.submit import deployment_submit, read_given
+from deployments.services.submit import deployment_submit, read_given, warnings_before
 from deployments.services.teams import own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
@@ -75,7 +75,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         team=own_team(call.invoker, request.team, call.path) if request.team else None,
         replace_same=request.replace,
     )
-    warnings = [problem.document() for problem in given.parsed.doubts]
+    warnings = [problem.document() for problem in warnings_before(call.invoker, given)]
     told = notices_of(deployment.pk)
     return messages.NewDeploymentResponse(
         status="OK",

@@ -20,6 +20,7 @@ from capabilities.people.services import team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
+from deployments.ensemble.problems import Problem
 from deployments.models import (
     DOCUMENTS,
     Allocation,
@@ -31,6 +32,7 @@ from deployments.models import (
 )
 from deployments.queue.rules.demand import Demand
 from deployments.rules import states
+from deployments.rules.machines import apart_warnings
 from deployments.sharing.selectors import levels_of, team_share_lacks
 from node.machine.rules.resources import Resources, sum_of
 
@@ -299,3 +301,12 @@ def in_phase(*phases: str, of: str = "") -> Q:
     if states.PROVISIONING in phases and states.RUNNING not in phases:
         found &= ~begun
     return found
+
+
+def warnings_of(deployment: Deployment) -> list[Problem]:
+    """Return the warnings about where the allocations of a deployment are."""
+    if len(deployment.ensemble.get("V1", {}).get("nodes", ())) < 2:
+        return []
+    return apart_warnings(
+        deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
+    )

@@ -10,6 +10,7 @@ from typing import Any
 from django.utils import timezone
 
 from deployments.allocation.rules.health import ready
+from deployments.ensemble.problems import Problem
 from deployments.files.services import RESULTS
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
@@ -30,6 +31,7 @@ from deployments.pages.sites import (
 from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
 from deployments.rules import states
+from deployments.selectors import warnings_of
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
@@ -62,6 +64,7 @@ class DeploymentPage:
     manifest: dict[str, Any]
     queue: Place | None = None
     notices: Sequence[str] = ()
+    warnings: Sequence[Problem] = ()
     # The sum for an hour in words; empty if no bid had a price.
     price: str = ""
     web_ports: Mapping[str, Sequence[int]] = field(default_factory=dict)
@@ -183,6 +186,7 @@ def deployment_page(
         results=_results(events),
         price=total_of(deployment).words,
         notices=[event.text for event in events if event.data.get("in_vain")],
+        warnings=warnings_of(deployment),
     )
 
 

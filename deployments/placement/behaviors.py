@@ -63,7 +63,7 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         allocations=made.allocations,
         totals=made.totals,
         price=made.price.document(),
-        warnings=[problem.document() for problem in given.parsed.doubts],
+        warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
         volumes=[
             told.document()
             for told in volumes_told(call.invoker, volumes_adopted(call.invoker, given.parsed.required()))

@@ -23,6 +23,7 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
 from deployments.ensemble.model import Ensemble
+from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
 from deployments.placement.services.choice import (
     Priced,
@@ -39,6 +40,7 @@ from deployments.placement.services.choice import (
 from deployments.placement.services.edges import links_between
 from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
+from deployments.rules.machines import apart_warnings, one_machine_reasons
 from deployments.rules.reasons import Line, complete, line, may_pass
 from deployments.services.submit import Given, read_given
 from deployments.volume.selectors import request_for
@@ -143,6 +145,7 @@ class Plan:
     allocations: list[dict[str, Any]] = field(default_factory=list)
     totals: dict[str, Any] = field(default_factory=dict)
     price: Total = Total()
+    warnings: list[Problem] = field(default_factory=list)
 
 
 def plan(
@@ -174,7 +177,7 @@ def plan(
     forbidden = bool(reasons)
     reasons += disputes
     if not placement.complete:
-        reasons += lines
+        reasons += lines + one_machine_reasons(config, placement.missing, lines)
     waits = not forbidden and not any(bidding.offers(node, requested, None, owner=owner, empty=True).values())
     view = ledger(node, usage).view()
     return Plan(
@@ -190,6 +193,11 @@ def plan(
         price=Total.of(placed.price(name, key) for name, key in placement.providers.items())
         if placement.complete
         else Total(),
+        warnings=apart_warnings(
+            (key, nodes[key].name, item)
+            for name, key in placement.providers.items()
+            for item in config.nodes[name].allocations
+        ),
     )
 
 

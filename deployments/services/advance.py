@@ -36,6 +36,7 @@ from deployments.queue.services import queue
 from deployments.remote.services import shares
 from deployments.remote.services.ended_jobs import job_unallocated
 from deployments.rules import states
+from deployments.rules.machines import one_machine_reasons
 from deployments.rules.reasons import Line, not_placed, too_late
 from deployments.selectors import in_queue
 from deployments.services import deadlines
@@ -249,6 +250,7 @@ def _not_now(
             queue.enter(deployment, reasons, most_s=NUMBERS.executor_outage_s)
             return False
     if not deployment.queue_wanted or late or not queue.can_wait(deployment, ensemble, missing, reasons):
+        reasons = reasons + one_machine_reasons(ensemble, missing, reasons)
         text = not_placed(missing, reasons)
         _give_up(deployment, f"not placed within its time in the queue: {text}" if late else text, reasons)
         return True

@@ -18,13 +18,14 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import sites_to_ask
-from deployments.ensemble import Parsed, parse, parse_document
+from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.model import Ensemble
 from deployments.files.services import demand_bundles
 from deployments.models import Deployment
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
 from deployments.rules.confinement import allowances_needed, ensemble_violations
+from deployments.rules.machines import MAY_BE_APART
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.stop import stop_ask
@@ -173,6 +174,13 @@ def deployment_submit(
         announce(deployment)
         wake(ADVANCE, deployment.pk, queue="orchestrator")
     return deployment
+
+
+def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
+    """Return the warnings about an ensemble that has not been placed yet."""
+    config = given.parsed.required()
+    may_be_apart = len(config.nodes) > 1 and _others_asked(owner, config)
+    return (*given.parsed.doubts, MAY_BE_APART) if may_be_apart else given.parsed.doubts
 
 
 def _others_asked(owner: Identity, config: Ensemble) -> bool:

@@ -10,8 +10,8 @@ from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
 from deployments.rules.limits import LIMIT
 from deployments.translate.emit import Noted
-from deployments.translate.grouping import Groups
-from deployments.translate.naming import Names, mentions
+from deployments.translate.grouping import nodes_of
+from deployments.translate.naming import Names
 from deployments.translate.notes import Notes
 from deployments.translate.ports import Port, public_ports
 from deployments.translate.service import COMPLETED, STARTED, Service
@@ -44,7 +44,6 @@ def assemble(services: list[Service], project: str, notes: Notes, reach: tuple[i
     tree["allocations"] = {}
     found = Assembly(tree)
     names = _names(services, notes)
-    said = {service.name: mentions(service.texts) for service in services}
     for service in services:
         if links := [f"{other}:{name}" for other, name in service.links if other in known and name != other]:
             service.execution["links"] = links
@@ -52,7 +51,7 @@ def assemble(services: list[Service], project: str, notes: Notes, reach: tuple[i
             service.execution["network_mode"] = f"{SHARED_NETWORK}{names[other][0]}"
     for service in services:
         _allocations(service, names, notes, found)
-    tree["nodes"] = _nodes(services, known, names, said, notes, reach, found)
+    tree["nodes"] = _nodes(services, names, notes, reach, found)
     return found
 
 
@@ -163,34 +162,16 @@ def _allocation(service: Service, names: dict[str, list[str]], aliases: list[str
 
 def _nodes(
     services: list[Service],
-    known: dict[str, Service],
     names: dict[str, list[str]],
-    said: dict[str, set[str]],
     notes: Notes,
     reach: tuple[int, int],
     found: Assembly,
 ) -> dict[str, Any]:
-    groups = Groups(known)
-    sharers: dict[str, list[str]] = {}
-    reached: dict[str, str] = {}
-    for service in services:
-        for name in [service.name, *names[service.name], *service.aliases]:
-            reached.setdefault(name.lower(), service.name)
-    for service in services:
-        for other in [*service.depends_on, *service.beside]:
-            groups.join(service.name, other)
-        for word in said[service.name] & reached.keys():
-            groups.join(service.name, reached[word])
-        for volume in service.volumes:
-            sharers.setdefault(volume["src"], []).append(service.name)
-    groups.join_sharers(sharers)
     nodes: dict[str, Any] = {}
-    for number, members in enumerate(groups.groups(), 1):
-        name = f"node{number}"
-        first = known[members[0]]
-        found.places[join("nodes", name)] = (first.path, first.mark)
-        node: dict[str, Any] = {"allocations": [copy for member in members for copy in names[member]]}
-        ports = public_ports(_ports([known[member] for member in members], names, notes), notes, reach)
+    for name, members in nodes_of(services, notes).items():
+        found.places[join("nodes", name)] = (members[0].path, members[0].mark)
+        node: dict[str, Any] = {"allocations": [copy for member in members for copy in names[member.name]]}
+        ports = public_ports(_ports(members, names, notes), notes, reach)
         if ports:
             node["ports"] = ports
         nodes[name] = node

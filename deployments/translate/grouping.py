@@ -1,36 +1,47 @@
-"""Group services on ensemble nodes: those that depend on each other, share a volume or name each other."""
+"""Put services on ensemble nodes. A project is one node, because its services expect to find each other by name.
+
+Any file of an image may name another service, so only the author knows which services do without each other. They say
+it with `x-dms: {node: NAME}`.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Sequence
+
+from deployments.ensemble.problems import join
+from deployments.translate.naming import mentions
+from deployments.translate.notes import Notes
+from deployments.translate.service import OWN, Service
+
+_SAME = f"give both the same `{OWN}: {{node: NAME}}`, or none"
 
 
-class Groups:
-    """Groups of members, which grow as members are joined."""
+def nodes_of(services: Sequence[Service], notes: Notes) -> dict[str, list[Service]]:
+    """Return the services of each ensemble node, and note what cannot reach from one node to another."""
+    nodes: dict[str, list[Service]] = {}
+    for service in services:
+        nodes.setdefault(service.node, []).append(service)
+    if len(nodes) > 1:
+        _check_volumes(services, notes)
+        _check_names(services, notes)
+    return nodes
 
-    def __init__(self, members: Iterable[str]) -> None:
-        self._parent = {member: member for member in members}
 
-    def _root(self, member: str) -> str:
-        while self._parent[member] != member:
-            self._parent[member] = self._parent[self._parent[member]]
-            member = self._parent[member]
-        return member
+def _check_volumes(services: Sequence[Service], notes: Notes) -> None:
+    first: dict[str, Service] = {}
+    for service in services:
+        # A folder of the host is each machine's own, as the author will expect.
+        for name in (volume["src"] for volume in service.volumes if not volume["src"].startswith("/")):
+            other = first.setdefault(name, service)
+            if other.node != service.node:
+                said = f"it shares the volume {name} with {other.name[:60]}, which is on another node"
+                notes.refuse(join(service.path, OWN), service.mark, said, _SAME)
 
-    def join(self, one: str, other: str) -> None:
-        """Put two members into one group. Names of other things are ignored."""
-        if one in self._parent and other in self._parent:
-            self._parent[self._root(other)] = self._root(one)
 
-    def join_sharers(self, users: Mapping[str, list[str]]) -> None:
-        """Put all users of the same volume into one group."""
-        for members in users.values():
-            for member in members[1:]:
-                self.join(members[0], member)
-
-    def groups(self) -> list[list[str]]:
-        """Return the groups in the order of their first members."""
-        found: dict[str, list[str]] = {}
-        for member in self._parent:
-            found.setdefault(self._root(member), []).append(member)
-        return list(found.values())
+def _check_names(services: Sequence[Service], notes: Notes) -> None:
+    called = {name.lower(): service for service in services for name in (*service.aliases, service.name)}
+    for service in services:
+        for word in sorted(mentions(service.texts) & called.keys()):
+            if called[word].node != service.node:
+                said = f"it names {word[:60]}, which is on another node: names do not reach other machines"
+                notes.lost(join(service.path, OWN), service.mark, said, _SAME)

@@ -10,7 +10,7 @@ from typing import Any
 from capabilities.rules.product import DMS
 from deployments.ensemble.members.container import FILES
 from deployments.ensemble.model import NO_NETWORK
-from deployments.ensemble.names import is_image
+from deployments.ensemble.names import NODE_NAME, is_image
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.translate import members
@@ -28,6 +28,8 @@ from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
 
 MAX_REPLICAS = 100
+# The member in which a service says what only this program reads, and the node of a service that names none.
+OWN, NODE = "x-dms", "node1"
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
 # These members mean the same in an ensemble, or make no difference to the workload.
 SILENT = frozenset({"expose", "profiles", "attach"})
@@ -57,7 +59,7 @@ class Service:
     volumes: list[dict[str, Any]]
     health: dict[str, Any] | None
     depends_on: dict[str, tuple[str, Mark]]
-    beside: list[str]
+    node: str
     replicas: int
     # Further names by which others find it.
     aliases: list[str] = field(default_factory=list)
@@ -97,11 +99,12 @@ def read_service(
         volumes=volumes,
         health=read_health(service),
         depends_on=_depends_on(service, links),
-        beside=_beside(service),
+        node=_node(service),
         replicas=_replicas(service, deploy),
         aliases=_aliases(service),
         links=links,
     )
+    _note_sharing(service)
     if deploy is not None:
         deploy.rest(silent=frozenset({"labels"}), known=members.DEPLOY)
     usual = {key for key, value in USUAL.items() if _plain(service, key) == value}
@@ -223,19 +226,28 @@ def _depends_on(service: Part, links: list[tuple[str, str]]) -> dict[str, tuple[
     return found
 
 
-def _beside(service: Part) -> list[str]:
-    """Return the services that must be on the same node, although this one does not wait for them."""
-    found = []
+def _node(service: Part) -> str:
+    """Return the name of the service's ensemble node."""
+    own = service.part(OWN)
+    if own is None:
+        return NODE
+    name = own.text("node") or NODE
+    if not NODE_NAME.fullmatch(name):
+        hint = "1 to 63 letters, digits, and inner - and _"
+        own.notes.refuse(own.at("node"), own.mark("node"), f"{name[:60]!r} is no name of a node", hint)
+    own.rest(known=frozenset({"node"}))
+    return name
+
+
+def _note_sharing(service: Part) -> None:
+    """Note the namespaces that the service cannot share with others."""
     for key in ("network_mode", "pid", "ipc"):
         text = service.text(key)
         if text in ("", "bridge", "default", "private", "shareable", "host"):
             continue
-        if text.startswith("service:"):
-            found.append(text.partition(":")[2])
         if key == "network_mode" and (text == NO_NETWORK or text.startswith(("service:", "container:"))):
             continue  # `assemble` knows the names of the others
         service.lost(key, WHY["network_mode"] if key == "network_mode" else f"sharing {key}")
-    return found
 
 
 def _replicas(service: Part, deploy: Part | None) -> int:

@@ -9,7 +9,7 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, about, verb
-from dmsweb.cli.deployment.show import reasons_table, sentence
+from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.deployment.validate import tell_volumes
 from dmsweb.cli.files.luggage import Luggage
@@ -53,7 +53,9 @@ def plan(
     text, warnings = text_of(
         session, Source(files, profiles, env_files), Luggage(site=session), strict=strict
     )
-    answer = {"warnings": warnings} | session.call("/dms/node/deployment/plan", {"Ensemble": text})
+    made = session.call("/dms/node/deployment/plan", {"Ensemble": text})
+    tell_placement(session, made.get("warnings", []))
+    answer = {"warnings": warnings} | made
     tell_volumes(session, answer.get("volumes", []))
     session.show(answer, lambda out: _plan_lines(out, answer))
     if not answer["placeable"]:

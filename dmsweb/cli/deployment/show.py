@@ -37,6 +37,18 @@ def where(allocation: dict[str, Any]) -> str:
     return node if site in ("", node) else f"{node} of {site}"
 
 
+def tell_placement(session: Session, warnings: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Print and return the site's warnings about the placement. Those about a line of the file were printed before."""
+    found = [one for one in warnings if not one["line"]]
+    for one in found:
+        session.output.log(_warning_line(one))
+    return found
+
+
+def _warning_line(warning: dict[str, Any]) -> str:
+    return f"warning: {warning['message']}; {warning['hint']}"
+
+
 def shares_table(out: Output, shares: list[dict[str, Any]]) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
@@ -76,6 +88,8 @@ def show(session: Session, deployment: str) -> None:
         if price := document.get("price", {}).get("words"):
             out.line(f"price: {price}")
         next_step(out, document["reasons"])
+        for warning in document.get("warnings", ()):
+            out.line(_warning_line(warning))
         rows = [
             [
                 item["name"],

@@ -9,7 +9,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import next_step
+from dmsweb.cli.deployment.show import next_step, tell_placement
 
 TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
@@ -87,6 +87,8 @@ def tell_end(
         raise
     answer = {"id": deployment_id, "status": document["status"], "reason": document["reason"]}
     answer |= more
+    if placement := tell_placement(session, document.get("warnings", [])):
+        answer["warnings"] = [*more.get("warnings", ()), *placement]
 
     def people(out: Output) -> None:
         out.line(f"{document['name']}  {document['status']}  {document['reason']}\n{deployment_id}")

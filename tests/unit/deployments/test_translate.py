@@ -66,23 +66,46 @@ def test_the_files_of_users(name: str) -> None:
     assert all(f"line {problem.line}: " in str(done.text) for problem in done.not_carried)
 
 
-def test_dependents_share_a_node_and_strangers_do_not() -> None:
+def nodes(done: Translation) -> dict[str, tuple[str, ...]]:
+    assert done.ensemble is not None
+    return {name: node.allocations for name, node in done.ensemble.nodes.items()}
+
+
+def test_a_project_is_one_node_even_if_no_service_names_another() -> None:
+    done = of("services: {proxy: {image: a}, app: {image: b, scale: 2}}")
+    assert nodes(done) == {"node1": ("proxy", "app-1", "app-2")}
+
+
+def test_the_author_gives_services_nodes_of_their_own() -> None:
     done = of(
         """
 services:
-  web: {image: a, depends_on: [db]}
-  db: {image: b}
-  talker: {image: c, environment: {CACHE_URL: "redis://cache:6379/0"}}
-  cache: {image: d}
-  one: {image: e, volumes: ["data:/a"]}
-  two: {image: f, volumes: ["data:/b:ro"]}
-  alone: {image: g}
+  web: {image: a, depends_on: [db], volumes: ["data:/a"]}
+  db: {image: b, volumes: ["data:/b:ro"]}
+  talker: {image: c, environment: {URL: "redis://cache:6379/0", DB: db}, x-dms: {node: far}}
+  cache: {image: d, x-dms: {node: far}}
 """
     )
-    nodes = [set(node.allocations) for node in done.ensemble.nodes.values()]  # type: ignore[union-attr]
-    assert nodes == [{"web", "db"}, {"talker", "cache"}, {"one", "two"}, {"alone"}]
+    assert nodes(done) == {"node1": ("web", "db"), "far": ("talker", "cache")}
     assert spec(done).depends_on == ("db",)
-    assert (spec(done, "two").volumes[0].src, spec(done, "two").volumes[0].read_only) == ("shop_data", True)
+    assert (spec(done, "db").volumes[0].src, spec(done, "db").volumes[0].read_only) == ("shop_data", True)
+    (note,) = done.not_carried
+    assert (note.line, note.message.partition(",")[0]) == (5, "it names db")
+
+
+@pytest.mark.parametrize(
+    ("members", "said"),
+    [
+        ("x-dms: {node: far}, depends_on: [a]", "which it depends on"),
+        ("x-dms: {node: far}, network_mode: 'service:a'", "which it depends on"),
+        ("x-dms: {node: far}, volumes: ['data:/b']", "shares the volume data"),
+        ("x-dms: {node: far away}", "no name of a node"),
+        ("x-dms: {nodes: far}", "no member"),
+    ],
+)
+def test_nodes_that_cannot_work_are_refused(members: str, said: str) -> None:
+    done = translate(f"services:\n  a: {{image: x, volumes: ['data:/a']}}\n  b: {{image: x, {members}}}\n")
+    assert [(error.line, said in error.message) for error in done.errors] == [(3, True)], done.errors
 
 
 def test_commands_and_variables() -> None:

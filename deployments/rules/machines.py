@@ -1,0 +1,65 @@
+"""What people must know about ensemble nodes: each needs one machine, and names do not reach other machines."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.problems import Problem
+from deployments.rules.reasons import Line, line
+
+# The path of the warnings. They have no line, because the placement causes them and not the text.
+NODES: Final = "nodes"
+NAMES_SHOWN: Final = 5
+_AMOUNTS: Final = frozenset({"cpu", "ram", "disk", "gpus"})
+_HINT: Final = (
+    "put allocations that call each other on one ensemble node, or publish a port: the others get its address in "
+    "DMS_<NAME>_HOST and DMS_<NAME>_PORT_<PORT>"
+)
+MAY_BE_APART: Final = Problem(
+    NODES,
+    0,
+    0,
+    "the ensemble nodes may get different machines, and names do not reach across machines",
+    _HINT,
+)
+
+
+def apart_warnings(placed: Iterable[tuple[object, str, str]]) -> list[Problem]:
+    """Return a warning if allocations are on several machines. `placed`: a machine's key, its name, an allocation."""
+    machines: dict[tuple[object, str], list[str]] = {}
+    for key, machine, allocation in placed:
+        machines.setdefault((key, machine), []).append(allocation)
+    if len(machines) < 2:
+        return []
+    where = _listed([f"{_listed(names)} on {machine}" for (_, machine), names in machines.items()], "; ")
+    said = f"the allocations are on {len(machines)} machines, and names do not reach across them ({where})"
+    return [Problem(NODES, 0, 0, said, _HINT)]
+
+
+def one_machine_reasons(
+    ensemble: Ensemble, missing: Iterable[str], reasons: Iterable[Mapping[str, str]]
+) -> list[Line]:
+    """Return why the amounts in `reasons` are sums, for each missing ensemble node with several allocations."""
+    short = {reason["subject"] for reason in reasons if reason["check"] in _AMOUNTS}
+    hint = (
+        f"ask for less, add a larger machine, or wait for room with {DMS} deploy --queue; what does not call the rest "
+        "by name can get a node of its own, in a compose file with `x-dms: {node: NAME}`"
+    )
+    found = []
+    for name in missing:
+        if name in short and len(names := ensemble.nodes[name].allocations) > 1:
+            said = f"{_listed(names)} need one machine to find each other by name, and none has room for all"
+            reason = Reason(
+                "one_machine", said, f"{NODES}.{name}", needed="one machine", available="none", hint=hint
+            )
+            found.append(line(reason, subject=name))
+    return found
+
+
+def _listed(names: Sequence[str], between: str = ", ") -> str:
+    more = len(names) - NAMES_SHOWN
+    return between.join(names[:NAMES_SHOWN]) + (f" and {more} more" if more > 0 else "")

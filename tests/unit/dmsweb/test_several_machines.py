@@ -1,0 +1,78 @@
+"""A compose project stays on one machine, and an ensemble on several machines comes with a warning."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.models import Deployment
+from deployments.nodes.services.loss import node_beat
+from deployments.services.advance import deployment_advance
+from deployments.translate import translate
+from node.actors.invocation import invoke
+from node.models import Onboarding
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db
+WARNING = "names do not reach across"
+
+
+@pytest.fixture(autouse=True)
+def two_machines_of_one_core(people, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
+    for node in (people.node, world.make_node()):
+        node_beat(node, timezone.now(), starting=True)
+    Onboarding.objects.update(cpu_centicores=100)
+
+
+def project(more: str = "") -> str:
+    text = translate(
+        f"services: {{proxy: {{image: x, cpus: 0.9}}, app: {{image: x, cpus: 0.9, {more}}}}}"
+    ).text
+    assert text is not None
+    return text
+
+
+def ask(people, verb: str, ensemble: str) -> dict[str, Any]:
+    path, payload = f"/dms/node/deployment/{verb}", {"Ensemble": ensemble}
+    return invoke(identity=people.identity("bob"), path=path, payload=payload, source="rest").wire()
+
+
+def test_a_project_that_fits_on_no_single_machine_is_refused_with_the_choices(people) -> None:
+    plan = ask(people, "plan", project())
+    key = ask(people, "new", project())["EnsembleID"]
+    deployment_advance(key)
+    deployment = Deployment.objects.get(pk=key)
+    assert (plan["placeable"], deployment.status) == (False, "Failed")
+    for reasons in (plan["reasons"], deployment.reasons):
+        assert [reason["check"] for reason in reasons] == ["cpu", "cpu", "one_machine"]
+        assert "proxy, app need one machine" in reasons[-1]["message"]
+        assert all(choice in reasons[-1]["hint"] for choice in ("ask for less", "--queue", "x-dms"))
+
+
+def test_plan_answer_and_pages_warn_of_several_machines(people) -> None:
+    text, browser = project("x-dms: {node: apart}"), people.client("bob")
+    accepted = ask(people, "new", text)
+    assert WARNING in accepted["Warnings"][0]["message"]
+    assert WARNING in ask(people, "plan", text)["warnings"][0]["message"]
+    assert WARNING in browser.post("/deployments/new/", {"source": text, "plan": "1"}).content.decode()
+    key = accepted["EnsembleID"]
+    deployment_advance(key)
+    (warning,) = browser.get(f"/api/v1/deployments/{key}/").json()["warnings"]
+    assert f"app on {Deployment.objects.get().allocations.get(name='app').node.name}" in warning["message"]
+    assert WARNING in browser.get(f"/deployments/{key}/").content.decode()
+
+
+def test_ensemble_nodes_on_the_same_machine_get_no_warning(people) -> None:
+    nodes = {name: {"allocations": [name], "peer": people.node.peer_id} for name in ("one", "two")}
+    text = json.dumps({"allocations": {name: world.allocation("service") for name in nodes}, "nodes": nodes})
+    assert ask(people, "plan", text)["warnings"] == []
+    key = ask(people, "new", text)["EnsembleID"]
+    deployment_advance(key)
+    assert Deployment.objects.get().allocations.count() == 2
+    assert people.client("bob").get(f"/api/v1/deployments/{key}/").json()["warnings"] == []
