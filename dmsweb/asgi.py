@@ -17,6 +17,7 @@ from dmsweb.accounts.password.gate import PasswordGate  # noqa: E402
 from dmsweb.api.bandwidth import Widths  # noqa: E402
 from dmsweb.api.envelopes import Envelopes  # noqa: E402
 from dmsweb.api.limits import BodyLimit  # noqa: E402
+from dmsweb.api.request_head import RequestHead  # noqa: E402
 from dmsweb.api.uploads import Uploads  # noqa: E402
 from dmsweb.handler import Handler  # noqa: E402
 from dmsweb.origins import OwnPages  # noqa: E402
@@ -25,16 +26,15 @@ from dmsweb.sockets.urls import websocket_urlpatterns  # noqa: E402
 from dmsweb.warm import warm  # noqa: E402
 
 http = Handler()
-application = Services(
-    ProtocolTypeRouter(
-        {
-            "http": Uploads(
-                BodyLimit(
-                    Widths(Envelopes(PasswordGate(http, checks=middleware.checks, answer=middleware.answer)))
-                )
-            ),
-            "websocket": OwnPages(AuthMiddlewareStack(URLRouter(websocket_urlpatterns))),
-        }
-    )
+site = ProtocolTypeRouter(
+    {
+        "http": Uploads(
+            BodyLimit(
+                Widths(Envelopes(PasswordGate(http, checks=middleware.checks, answer=middleware.answer)))
+            )
+        ),
+        "websocket": OwnPages(AuthMiddlewareStack(URLRouter(websocket_urlpatterns))),
+    }
 )
+application = RequestHead(Services(site))
 warm()

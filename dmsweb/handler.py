@@ -8,8 +8,9 @@
 
 from __future__ import annotations
 
+import os
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import IO, Any
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.core.handlers.asgi import ASGIHandler
@@ -42,6 +43,14 @@ class Handler(ASGIHandler):
             self._idle.append(thread)
         else:
             thread.shutdown(wait=False)
+
+    def create_request(self, scope: Any, body_file: IO[bytes]) -> Any:
+        """Give a chunked body its length. Django has stored all of it, but its parsers read none without a length."""
+        if any(name == b"transfer-encoding" for name, _ in scope["headers"]):
+            length = body_file.seek(0, os.SEEK_END)
+            body_file.seek(0)
+            scope = {**scope, "headers": [*scope["headers"], (b"content-length", b"%d" % length)]}
+        return super().create_request(scope, body_file)
 
     def load_middleware(self, is_async: bool = False) -> None:
         """Load the middleware for synchronous calls."""

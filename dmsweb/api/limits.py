@@ -62,7 +62,7 @@ class BodyLimit:
             return
         declared = dict(scope["headers"]).get(b"content-length", b"")
         if declared.isdigit() and int(declared) > self._most:
-            await _refuse(send, self._too_large(int(declared)))
+            await refuse(send, self._too_large(int(declared)))
             return
         seen = 0
         started = False
@@ -84,7 +84,7 @@ class BodyLimit:
             await self._application(scope, counted, watched)
         except BodyRefused as fault:
             if not started:
-                await _refuse(send, fault.refusal)
+                await refuse(send, fault.refusal)
 
     def _too_large(self, size: int) -> Refusal:
         return Refusal(
@@ -95,7 +95,8 @@ class BodyLimit:
         )
 
 
-async def _refuse(send: Send, refusal: Refusal) -> None:
+async def refuse(send: Send, refusal: Refusal) -> None:
+    """Answer with a problem document, and close the connection: the body may still be on its way."""
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]
     await send({"type": "http.response.start", "status": refusal.status, "headers": headers})
     await send({"type": "http.response.body", "body": json.dumps(refusal.problem()).encode()})

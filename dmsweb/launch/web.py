@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
 import os
 import socket
 from contextlib import suppress
@@ -45,6 +46,9 @@ def main() -> None:
     config = uvicorn.Config(
         "dmsweb.asgi:application",
         lifespan="off",
+        # With httptools, uvicorn drops the body of a request that offers an upgrade, as Java's client does for HTTP/2.
+        http="h11",
+        h11_max_incomplete_event_size=NUMBERS.request_head_max_bytes,
         access_log=bool(os.environ.get("DMS_ACCESS_LOG")),
         # Django's settings configure logging; uvicorn's own configuration has another format.
         log_config=None,
@@ -57,6 +61,8 @@ def main() -> None:
         timeout_keep_alive=int(NUMBERS.peer_connection_kept_s * 2),
         timeout_graceful_shutdown=GRACE_S,
     )
+    # Every request of such a client would cause this warning, though a server may ignore the offer.
+    logging.getLogger("uvicorn.error").addFilter(lambda record: record.msg != "Unsupported upgrade request.")
     if tls_self():
         home = Home.from_environment()
         config.ssl_keyfile = home.path("tls", "key.pem")

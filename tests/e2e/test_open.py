@@ -21,6 +21,7 @@ from websockets.typing import Origin, Subprotocol
 from tests.e2e.browser import Visitor
 from tests.e2e.working import deploy, ensemble, reached, shut_down
 from tests.integration.proxies import caddy
+from tests.support.curl import each_offer, posted
 from tests.support.services import free_port, wait_for
 from tests.support.site import Site
 from tests.support.tls_proxy import TlsProxy
@@ -127,6 +128,14 @@ def test_bodies_of_any_size_pass_both_ways(service: Service) -> None:
         # The answer comes while the request is still being sent, and is larger than all buffers.
         assert http.post("/echo", content=blob * 16).content == blob * 16
         assert http.head("/big?1").headers["content-length"] == str(1 << 20)
+
+
+@each_offer
+def test_a_service_gets_the_body_of_a_request_that_offers_an_upgrade(service: Service, offer) -> None:
+    bodies = ["hello", "x" * 100_000, "again"]
+    headers = ("-H", f"Host: {service.host}", "-H", f"Cookie: {service.cookie}")
+    answers = posted(f"http://127.0.0.1:{service.port}/hash", bodies, *offer, *headers)
+    assert answers == [f"{len(body)} {hashlib.sha256(body.encode()).hexdigest()}" for body in bodies]
 
 
 def test_messages_of_websockets_pass_unchanged(service: Service) -> None:

@@ -77,7 +77,7 @@ def to_browser(status: int, headers: Headers) -> Headers:
             if OWN_COOKIE.fullmatch(value.partition(b"=")[0].strip()):
                 continue
             value = DOMAIN.sub(b"", value)
-        found.append((name, value))
+        found.append((name, value.strip()))  # h11 sends no value with spaces around it
     return found
 
 
