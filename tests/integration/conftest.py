@@ -6,11 +6,12 @@ import functools
 
 import pytest
 
+from tests.integration.docker_builds import build
 from tests.integration.docker_rig import machine_image, other, rig
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-__all__ = ["machine_image", "other", "rig"]
+__all__ = ["build", "machine_image", "other", "rig"]
 
 
 @pytest.fixture

@@ -4,25 +4,18 @@ from __future__ import annotations
 
 import threading
 import time
-import uuid
-from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 from docker import DockerClient
 
 from deployments.image.rules import BUILT
-from dmsweb.cli.files.scan import scan
+from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.images.base import REFERENCE
-from workers.executors.docker.images.steps import OWNER, label_of
 from workers.executors.docker.rules.container import BUILDS
-from workers.files.context import Folder
-from workers.files.store import Store
 
-Build = Callable[..., ExecutionRequest]
 STEPS = """
 ARG WORD=none
 ENV SAID="$WORD here"
@@ -32,28 +25,6 @@ RUN echo built with $WORD >&2; ls -A /app > list; echo $SAID > said
 ENTRYPOINT ["sh", "-c"]
 ONBUILD RUN echo "$SAID" > /triggered
 """
-
-
-@pytest.fixture
-def build(rig: Rig, docker_client: DockerClient, tmp_path: Path) -> Iterator[Build]:
-    """Return a function that makes the request for an image from a Dockerfile and a file `a.txt`."""
-    store = Store(tmp_path / "store")
-    (tmp_path / "top").mkdir()
-    (tmp_path / "top" / "a.txt").write_text("from the folder\n")
-    # Other tests build images on the same engine at the same time.
-    owner = f"did:key:{uuid.uuid4().hex}"
-
-    def request(text: str, *command: str, **changes: Any) -> ExecutionRequest:
-        (tmp_path / "top" / "Dockerfile").write_text(text)
-        digest = scan(tmp_path / "top", lambda _, data: store.add(data)).digest
-        params = {"image": "team/My_App:2", "build": {"context": digest} | changes.pop("build", {})}
-        folder = Folder(store, digest, lambda: store.verify(digest), again=False)
-        return rig.request(*command, params=params, context=folder, **{"owner_did": owner} | changes)
-
-    yield request
-    rig.clean(docker_client)
-    for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(owner)}"}):
-        docker_client.images.remove(str(image.id), force=True)
 
 
 def run(rig: Rig, request: ExecutionRequest) -> tuple[str, str]:

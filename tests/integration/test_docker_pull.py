@@ -152,7 +152,7 @@ def test_an_image_that_took_a_login_runs_for_those_alone_whom_the_registry_gives
             # By its id it is the same image, and no registry can be asked.
             image_id = str(docker_client.images.get(reference).id).removeprefix("sha256:")
             error = refused(rig, image_id[:20], running=4, owner_did="did:key:second")
-            assert "is on this machine" in error.detail
+            assert "you have no image" in error.detail
         finally:
             rig.clean(docker_client)
             removed(docker_client, reference)

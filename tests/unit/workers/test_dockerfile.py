@@ -90,6 +90,7 @@ def test_what_a_command_mounts_is_copied() -> None:
         ("ADD http://127.0.0.1:8080/ /a", "download it with RUN"),
         ('ADD ["HTTPS://x", "/a"]', "download it with RUN"),
         ("COPY --from=$X /a /a", "no variable"),
+        ("COPY --chown=à--from=private /a /a", "only ASCII"),
         ("COPY <<EOF /a", "put the lines into a file"),
         ("RUN true <<EOF", "no line EOF ends it"),
         ("FROM private", "cannot ask for another one"),

@@ -40,10 +40,12 @@ from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Input
 from workers.executors.docker.images import pull
+from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REFERENCE, REPOSITORY
 from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog, with_build
-from workers.executors.docker.images.checks import Private, platforms, ready
+from workers.executors.docker.images.checks import ready
+from workers.executors.docker.images.platforms import platforms
 from workers.executors.docker.images.stock import Stock
 from workers.executors.docker.launch import Launch
 from workers.executors.docker.network import Networks
@@ -122,7 +124,9 @@ class DockerExecutor(Defaults):
 
     def _image(self, request: ExecutionRequest) -> Mapping[str, Any]:
         """Return the engine's document of an image that the owner may use; nothing for the product's own."""
-        own = str(request.params.get("image")).startswith(REPOSITORY)
+        name = str(request.params.get("image"))
+        # Some engines find an image by its digest alone, whatever the name before it is.
+        own = name.startswith(REPOSITORY) and "@" not in name
         return {} if own else ready(self._engine, request, self._private)
 
     def _launch(self, request: ExecutionRequest, image: Mapping[str, Any]) -> None:

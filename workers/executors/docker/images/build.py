@@ -27,8 +27,8 @@ from deployments.secret.rules.registries import registry_of
 from workers.executors.base import BUILDING, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import records
+from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.build_log import BuildLog
-from workers.executors.docker.images.checks import Private
 from workers.executors.docker.images.steps import Steps
 from workers.executors.docker.images.workbench import Workbench, forget_unused
 from workers.executors.docker.network import Networks
@@ -59,6 +59,8 @@ class Builder:
         name = image_of(request.params, node=request.node_did, **owner)
         with self._alone(name, request):
             image = self._look(name) or self._build(request, name, log)
+        # The name is the owner's alone, so it stands in for a record that was lost.
+        self._private.note(str(image["Id"]), request.owner_did)
         records.used(self._private.folder(str(image["Id"])))
         return replace(request, params={**request.params, "image": name}), image
 
@@ -96,7 +98,7 @@ class Builder:
             return str(self._obtain(_base(request, image, platform))["Id"])
 
         path = str(build.get("dockerfile") or DOCKERFILE)
-        before, began = records.names_now(self._engine), time.time()
+        began = time.time()
         bench = Workbench(self._engine, self._networks, self._home, request, context, log)
         steps = Steps(bench, request, "/".join(self._engine.platform), resolve)
         try:
@@ -115,7 +117,7 @@ class Builder:
             log.write(f"{fault.detail}\n")
             raise
         finally:
-            self._note(request, bench.made, before, (began, time.time()))
+            self._note(request, bench.made, (began, time.time()))
         found = self._look(name)
         if found is None:
             raise ExecutorError(Cause.IMAGE_MISSING, "the image vanished after its build", transient=True)
@@ -123,23 +125,15 @@ class Builder:
         forget_unused(self._home)
         return found
 
-    def _note(
-        self,
-        request: ExecutionRequest,
-        made: list[str],
-        before: Mapping[str, tuple[str, ...]],
-        times: tuple[float, float],
-    ) -> None:
+    def _note(self, request: ExecutionRequest, made: list[str], times: tuple[float, float]) -> None:
         """Record the new images, so that the site counts them, and deletes them when nothing uses them.
 
         Further stages, and what a failed build leaves behind, are images without a name.
         """
         for key in made:
-            found = self._look(key)
-            # The engine may have taken an image that somebody has built by hand: that one stays everybody's.
-            if found is not None and (key not in before or self._private.known(key)):
-                self._private.note(key, request.owner_did)
-                records.note(self._private.folder(key), found, before, request, times)
+            if (found := self._look(key)) is not None:
+                self._private.note(str(found["Id"]), request.owner_did)
+                records.note(self._private.folder(str(found["Id"])), found, None, request, times)
 
 
 def _base(request: ExecutionRequest, image: str, platform: str) -> ExecutionRequest:

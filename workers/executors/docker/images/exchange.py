@@ -21,6 +21,7 @@ from workers.executors.docker.hijack import connected
 from workers.executors.docker.streams import pumping
 
 FAILED = 400  # from this status on, the answer is an error
+MESSAGE_MAX_BYTES = 65_536
 
 
 class _Connection(HTTPConnection):
@@ -71,12 +72,13 @@ def asked(
             with suppress(BrokenPipeError):
                 connection.request(method, target, body=body, headers=dict(headers or {}))
             with connection.getresponse() as response:
+                if response.status >= FAILED:
+                    yield {"error": _message(response.read(MESSAGE_MAX_BYTES)), "status": response.status}
+                    return
                 for line in response:
                     with suppress(ValueError):
                         if isinstance(document := json.loads(line), dict):
-                            failed = response.status >= FAILED
-                            error = {"error": str(document.get("message", "")), "status": response.status}
-                            yield error if failed else document
+                            yield document
         except (OSError, HTTPException) as error:
             raise requests.ConnectionError(str(error) or type(error).__name__) from error
         finally:
@@ -84,3 +86,11 @@ def asked(
 
     for arrived in pumping(documents(), stopped, connection.end):
         yield from arrived
+
+
+def _message(body: bytes) -> str:
+    """Return the words of an error. A proxy in front of the engine answers with plain text or with a page."""
+    try:
+        return str(json.loads(body)["message"])
+    except (ValueError, KeyError, TypeError):
+        return " ".join(body.decode(errors="replace").split())[:200]

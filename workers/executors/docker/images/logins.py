@@ -43,6 +43,11 @@ class Login:
     header: str = ""
     fault: str = ""
 
+    @property
+    def headers(self) -> dict[str, str]:
+        """The headers of a request for which the engine asks the registry."""
+        return {"X-Registry-Auth": self.header} if self.header else {}
+
 
 NOBODY: Final = Login()
 

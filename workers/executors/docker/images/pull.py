@@ -90,7 +90,7 @@ def pull(
             "/images/create",
             params={"fromImage": repository, "tag": tag or "latest"}
             | ({"platform": platform} if platform else {}),
-            headers={"X-Registry-Auth": login.header} if login.header else {},
+            headers=login.headers,
             stopped=stopped,
         ):
             if "error" in event:

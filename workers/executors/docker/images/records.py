@@ -1,6 +1,6 @@
 """The records of the images that this site has pulled. It never deletes others.
 
-The record of an image lies beside the files that say who may use it (`checks.Private`). Its time is that of the image's
+The record of an image lies beside the files that say who may use it (`access.Private`). Its time is that of the image's
 last use.
 """
 
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import os
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -23,6 +23,8 @@ from workers.executors.docker.engine import Engine
 RECORD: Final = "brought"
 # The number of pulls of an image whose times are kept, to tell them from pulls by hand.
 PULLS_KEPT: Final = 20
+# What engines say in place of the repository of an image that has none.
+NO_REPOSITORIES: Final = frozenset({"<none>", "moby-dangling"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,26 +50,37 @@ def names_of(document: Mapping[str, Any]) -> tuple[str, ...]:
     return tuple(name for name in given if name != "<none>:<none>")
 
 
-def names_now(engine: Engine) -> dict[str, tuple[str, ...]]:
-    """Return the names of all images on the engine, by id."""
+def repositories_of(document: Mapping[str, Any]) -> set[str]:
+    """Return the repositories in which the engine knows an image by its digest, as it does after a pull."""
+    given: Iterable[str] = document.get("RepoDigests") or ()
+    return {name.partition("@")[0] for name in given} - NO_REPOSITORIES
+
+
+def listed(engine: Engine) -> list[dict[str, Any]]:
+    """Return all images on the engine, also those on which others rest."""
     with engine.errors("listing images"):
-        listed = engine.fetch("/images/json", timeout_s=NUMBERS.docker_timeout_s)
-    return {str(item["Id"]): names_of(item) for item in listed}
+        found: list[dict[str, Any]] = engine.fetch(
+            "/images/json", params={"all": "true"}, timeout_s=NUMBERS.docker_timeout_s
+        )
+    return found
 
 
 def note(
     folder: Path,
     found: Mapping[str, Any],
-    before: Mapping[str, Sequence[str]],
+    earlier: Mapping[str, Any] | None,
     request: ExecutionRequest,
     pull: tuple[float, float],
 ) -> None:
-    """Record that this site has pulled the image `found`, unless the engine had it already (`before` the pull)."""
-    known, key = read(folder), str(found["Id"])
-    if known is None and key in before:
+    """Record that this site has pulled the image `found`, unless the engine had it already.
+
+    `earlier` is the engine's document of the image from before the pull, if there was one.
+    """
+    known = read(folder)
+    if known is None and earlier is not None:
         return
     first = known or Brought(request.owner_did, request.deployment_id)
-    new = set(names_of(found)) - set(before.get(key, ()))
+    new = set(names_of(found)) - set(names_of(earlier or {}))
     record = {
         "owner": first.owner,
         "deployment": first.deployment,

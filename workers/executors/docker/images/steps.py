@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import PLATFORM
 from workers.executors.base import ExecutionRequest
+from workers.executors.docker.images.access import OWNER
 from workers.executors.docker.images.workbench import Workbench
 from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.dockerfile import Stage, Step
-
-OWNER: Final = "dms.build"
 
 
 class Steps:
@@ -84,8 +83,6 @@ class Steps:
                 lines.append(rules.line_of(step, resolve))
         if last:
             labels = {str(key): str(value) for key, value in (self._build.get("labels") or {}).items()}
-            # So no two people have the same image.
-            labels[OWNER] = label_of(self._request.owner_did)
             lines += [f"LABEL {rules.quoted(key)}={rules.quoted(value)}" for key, value in labels.items()]
         self._results[stage.number] = self._bench.with_lines(image, [*lines, *at_last], arguments)
 
@@ -102,13 +99,14 @@ class Steps:
 
     def _opened(self, stage: Stage) -> tuple[str, list[Step]]:
         """Return the image with which a stage begins, and the steps that this image asks for (ONBUILD)."""
-        if stage.base == rules.SCRATCH:
-            return rules.SCRATCH, []
         base, platform = stage.base, stage.platform
-        image = self._results[base] if isinstance(base, int) else self._obtain(base, platform)
+        if isinstance(base, int):
+            image = self._results[base]
+        else:
+            image = base if base == rules.SCRATCH else self._obtain(base, platform)
         texts = self._bench.config(image).get("OnBuild") or ()
         triggers = [step for text in texts for step in rules.steps_of(str(text))]
-        return self._bench.without_triggers(image) if triggers else image, triggers
+        return self._bench.opened(image, f"LABEL {OWNER}={label_of(self._request.owner_did)}"), triggers
 
 
 def label_of(owner_did: str) -> str:

@@ -18,9 +18,10 @@ from capabilities.rules.numbers import NUMBERS
 from node.image.rules import Layer
 from workers.executors.base import LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine, words
-from workers.executors.docker.images import records
+from workers.executors.docker.images import marks, records
+from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REPOSITORY
-from workers.executors.docker.images.checks import Private, ready
+from workers.executors.docker.images.checks import ready
 from workers.executors.docker.images.records import Brought, names_of
 
 # Records that are younger may belong to an image that has just arrived.
@@ -57,6 +58,7 @@ class Stock:
         with self._lock, self._engine.errors("listing images", Cause.ENGINE_UNREACHABLE):
             listed = self._engine.fetch("/images/json", timeout_s=timeout_s)
             containers = self._engine.fetch("/containers/json", params={"all": "true"}, timeout_s=timeout_s)
+            self._forget_gone()
             self._leave_to_others(listed)
             # Without an image of the site, nobody needs to know what images share, and an engine may have hundreds.
             shared = any(records.read(self._private.folder(str(item["Id"]))) for item in listed)
@@ -90,6 +92,7 @@ class Stock:
                         raise
                     raise ExecutorError(Cause.CONFINEMENT, words(error), transient=True) from error
             self._private.forget(image_id)
+            marks.forget(self._engine, image_id)
 
     def pull(self, request: ExecutionRequest) -> None:
         """Pull the image of a request. ExecutorError with a named cause says why that fails."""
@@ -125,13 +128,18 @@ class Stock:
         except (DockerException, requests.RequestException, ValueError):
             return (Layer(image_id, size),)
 
+    def _forget_gone(self) -> None:
+        """Delete the records and marks of images that the engine does not have any more."""
+        settled = time.time() - SETTLED_S
+        self._private.keep({str(item["Id"]) for item in records.listed(self._engine)}, before=settled)
+        marks.forget_unused(self._engine)
+
     def _leave_to_others(self, listed: Sequence[Mapping[str, Any]]) -> None:
         """Forget that this site has pulled an image if somebody has pulled or loaded it by hand, too.
 
         The engine then only says that the image is up to date, and keeps no trace of it except in its events.
         """
         now = time.time()
-        self._private.keep({str(item["Id"]) for item in listed}, before=now - SETTLED_S)
         mark = self._private.folder("looked")
         since = mark.stat().st_mtime if mark.exists() else now
         mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)

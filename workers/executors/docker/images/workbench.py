@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -42,6 +43,8 @@ WRITTEN: Final = ".dms-dockerfile"
 IGNORED: Final = ".dockerignore"
 # In this folder of the home, a file for each command of a build names the image that it has made.
 KNOWN: Final = "work/steps"
+# How the engine names the image of a step in its output.
+STEP: Final = re.compile(r"^ ---> ([0-9a-f]{12,64})$", re.MULTILINE)
 WATCH_S: Final = 1.0
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
 TOLD_S: Final = 0.7
@@ -90,52 +93,69 @@ class Workbench:
         config: Mapping[str, Any] = found.get("Config") or {}
         return config
 
+    def opened(self, image: str, label: str) -> str:
+        """Return the owner's own copy of an image, with a line `LABEL` and without its ONBUILD instructions.
+
+        The engine takes the result of a step from any earlier build that began with the same image. The copy never
+        comes from this cache, so the builds of two owners share no step.
+        """
+
+        def copy() -> str:
+            plain = self._without_triggers(image) if self.config(image).get("OnBuild") else image
+            return self._built([f"FROM {plain}", label], cached=False)
+
+        return self._remembered([image], copy)[0]
+
     def with_lines(self, image: str, lines: Sequence[str], arguments: Mapping[str, str]) -> str:
         """Let the engine carry out instructions that run nothing; return the new image."""
         if not lines:
             return image
         used = rules.names_in(lines) & arguments.keys()
-        text = [
-            f"FROM {image}",
-            *(f"ARG {name}={rules.quoted(arguments[name])}" for name in sorted(used)),
-            *lines,
-        ]
+        declared = [f"ARG {name}={rules.quoted(arguments[name])}" for name in sorted(used)]
+        return self._built([f"FROM {image}", *declared, *lines], cached=not self._build.get("no_cache"))
+
+    def ran(self, image: str, command: Sequence[str], *, offline: bool) -> str:
+        """Run a command in a container of the image; return the image with what it has changed."""
+        network = NO_NETWORK if offline else self._network()
+
+        def run() -> str:
+            container = self._created(self._document(image, command, network))
+            try:
+                self._follow(container)
+                return self._committed(container, self.config(image))
+            finally:
+                self._remove(container)
+
+        parts = [image, command, network == NO_NETWORK, self._build.get("extra_hosts")]
+        made, known = self._remembered(parts, run)
+        if known:
+            self._log.write("unchanged since an earlier build\n")
+        return made
+
+    def _built(self, text: Sequence[str], *, cached: bool) -> str:
+        """Give the engine the lines of a Dockerfile with one stage, and return its image."""
         # The steps do not see the files that .dockerignore names.
         own = {WRITTEN: "\n".join(text).encode() + b"\n", IGNORED: f"{WRITTEN}\n{IGNORED}\n".encode()}
         params = {"version": "1", "dockerfile": WRITTEN, "rm": "1", "forcerm": "1", "networkmode": NO_NETWORK}
-        if self._build.get("no_cache"):
+        if not cached:
             params["nocache"] = "1"
+        archive = _sent(self._context.archive(own, rules.sources_of(text)))
         made = ""
-        for event in self._ask(
-            "/build", params, _sent(self._context.archive(own, rules.sources_of(lines))), "application/x-tar"
-        ):
-            made = str((event.get("aux") or {}).get("ID") or made)
+        steps: list[str] = []
+        try:
+            for event in self._ask("/build", params, archive, "application/x-tar"):
+                made = str((event.get("aux") or {}).get("ID") or made)
+                steps += STEP.findall(str(event.get("stream") or ""))
+        except ExecutorError:
+            # The engine keeps the last step that worked. The first one is the image of FROM.
+            self.made += steps[1:][-1:]
+            raise
         if not made:
             raise _failed("the engine returned no image")
         self.made.append(made)
         return made
 
-    def ran(self, image: str, command: Sequence[str], *, offline: bool) -> str:
-        """Run a command in a container of the image; return the image with what it has changed."""
-        network = NO_NETWORK if offline else self._network()
-        document = self._document(image, command, network)
-        parts = [self._request.node_did, self._request.owner_did, image, command, network == NO_NETWORK]
-        parts.append(self._build.get("extra_hosts"))
-        known = self._home / KNOWN / hashlib.sha256(json.dumps(parts).encode()).hexdigest()
-        if (before := self._known(known)) and not self._build.get("no_cache"):
-            self._log.write("unchanged since an earlier build\n")
-            return before
-        container = self._created(document)
-        try:
-            self._follow(container)
-            made = self._committed(container, self.config(image))
-        finally:
-            self._remove(container)
-        known.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        known.write_text(made)
-        return made
-
-    def without_triggers(self, image: str) -> str:
+    def _without_triggers(self, image: str) -> str:
         """Return the image without its ONBUILD instructions, which the engine would carry out by itself."""
         container = self._created({"Image": image, "Entrypoint": ["-"], "Cmd": []})
         try:
@@ -143,10 +163,23 @@ class Workbench:
         finally:
             self._remove(container)
 
+    def _remembered(self, parts: Sequence[object], make: Callable[[], str]) -> tuple[str, bool]:
+        """Return the image that `make` gives, and whether an earlier build of the owner made it of the same `parts`."""
+        key = json.dumps([self._request.node_did, self._request.owner_did, *parts])
+        place = self._home / KNOWN / hashlib.sha256(key.encode()).hexdigest()
+        if not self._build.get("no_cache") and (before := self._known(place)):
+            return before, True
+        made = make()
+        place.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        place.write_text(made)
+        return made, False
+
     def _known(self, place: Path) -> str:
-        """Return the image that the same command has made from the same image for the same owner, if it is there."""
+        """Return the image that the file names, if the engine still has it."""
         try:
-            found = place.read_text()
+            # The file is empty while another build writes it, and after a crash at that moment.
+            if not (found := place.read_text()):
+                return ""
             with self._engine.errors("looking for an image of the build", kept=(NotFound,)):
                 self._engine.client().inspect_image(found)  # type: ignore[no-untyped-call]
         except FileNotFoundError:

@@ -215,6 +215,9 @@ def line_of(step: Step, resolve: Resolve) -> str:
         if name == "from" and step.word == "COPY":
             kept.append(f"--from={_source(step, said, resolve)}")
         elif name == "chown":
+            # The engine takes bytes of some other letters for spaces, and what follows them for further options.
+            if not said.isascii():
+                raise step.fault("--chown takes only ASCII", "name the user and the group by their numbers")
             kept.append(f"--{flag}")
         elif not _DROPPED.fullmatch(flag):
             raise step.fault(f"--{name[:40]}: {_BUILDKIT}", _HINTS.get(name, ""))

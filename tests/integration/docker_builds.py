@@ -1,0 +1,50 @@
+"""Requests for images that a node builds; the images are removed afterwards."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from docker import DockerClient
+
+from dmsweb.cli.files.scan import scan
+from tests.integration.docker_rig import Rig
+from workers.executors.base import ExecutionRequest
+from workers.executors.docker.images.access import OWNER
+from workers.executors.docker.images.steps import label_of
+from workers.files.context import Folder
+from workers.files.store import Store
+
+
+class Build:
+    """Makes the request for an image from a Dockerfile and a file `a.txt`."""
+
+    def __init__(self, rig: Rig, folder: Path) -> None:
+        self._rig, self._store, self._top = rig, Store(folder / "store"), folder / "top"
+        self._top.mkdir()
+        (self._top / "a.txt").write_text("from the folder\n")
+        # Other tests build images on the same engine at the same time.
+        self.owner, self.second = (f"did:key:{uuid.uuid4().hex}" for _ in range(2))
+
+    def __call__(self, text: str, *command: str, **changes: Any) -> ExecutionRequest:
+        (self._top / "Dockerfile").write_text(text)
+        digest = scan(self._top, lambda _, data: self._store.add(data)).digest
+        params = {"image": "team/My_App:2", "build": {"context": digest} | changes.pop("build", {})}
+        folder = Folder(self._store, digest, lambda: self._store.verify(digest), again=False)
+        return self._rig.request(
+            *command, params=params, context=folder, **{"owner_did": self.owner} | changes
+        )
+
+
+@pytest.fixture
+def build(rig: Rig, docker_client: DockerClient, tmp_path: Path) -> Iterator[Build]:
+    """The requests of an owner and a second person."""
+    made = Build(rig, tmp_path)
+    yield made
+    rig.clean(docker_client)
+    for owner in (made.owner, made.second):
+        for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(owner)}"}):
+            docker_client.images.remove(str(image.id), force=True)

@@ -1,0 +1,208 @@
+"""Who may use the images that builds, private pulls and the machine's owner leave on a real engine."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import pytest
+from docker import DockerClient
+from docker.errors import APIError
+
+from tests.integration.docker_builds import Build
+from tests.integration.docker_registry import Registry, docker_config, push, registry
+from tests.integration.docker_rig import Rig
+from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.docker.images import checks, marks, stock
+from workers.executors.docker.images.base import REFERENCE
+
+LOGIN = {"username": "user", "password": "secret"}
+STRANGER = "did:key:stranger"
+
+
+def refusal(rig: Rig, image: str, **changes: Any) -> ExecutorError:
+    """Return why a stranger does not get the image."""
+    with pytest.raises(ExecutorError) as refused:
+        rig.docker.stock.pull(rig.request(params={"image": image}, owner_did=STRANGER, **changes))
+    return refused.value
+
+
+def is_hidden(rig: Rig, image_id: str, **changes: Any) -> bool:
+    """Say whether a stranger gets the same answer for an id as if there were no such image."""
+    answers = [refusal(rig, said, **changes).detail.replace(said, "") for said in (image_id, "0" * 12)]
+    return answers[0] == answers[1]
+
+
+def steps_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> list[str]:
+    """Build; return the ids of the image and of its steps, without those of the base image."""
+    rig.docker.start(request)
+    (container,) = client.containers.list(
+        all=True, filters={"label": f"dms.execution={request.execution_id}"}
+    )
+    return [step["Id"] for step in client.api.history(container.attrs["Image"])][:-1]
+
+
+def test_no_step_of_a_build_serves_another_person_or_site(
+    rig: Rig, other: Rig, build: Build, docker_client: DockerClient
+) -> None:
+    text = f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nENV A=b\nRUN true\n"
+    steps = steps_of(rig, docker_client, build(text, "true"))
+    assert len(steps) == 4
+    (name,) = docker_client.images.get(steps[0]).tags
+    for node in (rig, other):  # the other one has no records, like a restored backup
+        for step in steps:
+            for said in (step, step.removeprefix("sha256:")[:12]):
+                assert is_hidden(node, said)
+        assert "you have built no image" in refusal(node, name).detail
+    short = {"image": steps[1].removeprefix("sha256:")[:6], "pull_policy": "never"}
+    with pytest.raises(ExecutorError, match="is not on this machine"):
+        rig.docker.start(rig.request(params=short, owner_did=STRANGER))
+    copied = steps[-2].removeprefix("sha256:")
+    for line in (
+        f"FROM {copied}",
+        f"COPY --from={copied} /a.txt /",
+        f"RUN --mount=from={copied},target=/x true",
+    ):
+        with pytest.raises(ExecutorError, match="you have no image"):
+            rig.docker.start(build(f"FROM {REFERENCE}\n{line}\n", "true", owner_did=build.second))
+
+
+def test_the_cache_of_a_build_serves_its_owner_alone(
+    rig: Rig, build: Build, docker_client: DockerClient
+) -> None:
+    text = f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nRUN true\n"
+    first = steps_of(rig, docker_client, build(text, "true"))
+    again = steps_of(rig, docker_client, build(f"{text}ENV A=b\n", "true"))
+    second = steps_of(rig, docker_client, build(text, "true", owner_did=build.second))
+    assert not set(second) & set(first)
+    assert again[1:] == first
+
+
+def test_what_a_failed_build_leaves_is_its_owners_and_counts(
+    rig: Rig, build: Build, docker_client: DockerClient
+) -> None:
+    word = uuid.uuid4().hex
+    request = build(f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nLABEL left={word}\nCOPY none /\n")
+    with pytest.raises(ExecutorError, match="none"):
+        rig.docker.start(request)
+    (left,) = docker_client.images.list(filters={"label": f"left={word}"})
+    assert is_hidden(rig, str(left.id))
+    (seen,) = [one for one in rig.docker.stock.look() if one.image_id == left.id]
+    assert seen.brought and seen.brought.owner == request.owner_did
+
+
+@pytest.fixture(scope="module")
+def closed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Registry]:
+    with registry(tmp_path_factory.mktemp("closed"), auth=True) as made:
+        yield made
+
+
+@pytest.fixture
+def private(
+    closed: Registry, rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[str]:
+    """The name of an image that the registry gives only to a login, and that the engine does not have yet."""
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path / "docker"))
+    repository = f"{closed.host}/{uuid.uuid4().hex}"
+    push(docker_client, f"{repository}:1", credentials=LOGIN)
+    yield f"{repository}:1"
+    for image in docker_client.images.list(name=repository):
+        docker_client.images.remove(str(image.id), force=True)
+    for volume in docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"}):
+        with suppress(APIError):
+            volume.remove()
+    rig.docker.stock.look()
+
+
+def pull(rig: Rig, image: str, **more: str) -> None:
+    rig.docker.stock.pull(rig.request(params={"image": image, "registry_login": LOGIN, **more}))
+
+
+def test_a_private_pull_serves_no_other_site_of_the_engine_also_after_its_tag_has_moved(
+    rig: Rig, other: Rig, private: str, docker_client: DockerClient
+) -> None:
+    pull(rig, private)
+    old = docker_client.images.get(private)
+    assert refusal(other, private).cause is Cause.IMAGE_UNAUTHORIZED
+    push(docker_client, private, credentials=LOGIN)
+    pull(rig, private, pull_policy="always")
+    for node in (rig, other):
+        for said in (private, old.attrs["RepoDigests"][0]):
+            assert refusal(node, said).cause is Cause.IMAGE_UNAUTHORIZED
+        assert is_hidden(node, str(old.id))
+    pull(other, old.attrs["RepoDigests"][0])
+    rig.docker.stock.remove(str(old.id))
+    assert not docker_client.volumes.list(filters={"label": f"{marks.IMAGE}={old.id}"})
+
+
+def test_a_private_pull_serves_nobody_else_before_its_record_is_written(
+    rig: Rig, private: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def die(*_: object) -> bool:
+        raise SystemExit
+
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(checks, "_public", die)
+        pull(rig, private)
+    rig.docker.stock.look()
+    assert "is on this machine" in refusal(rig, private).detail
+
+
+def test_a_registry_cannot_give_away_what_was_built_here(
+    rig: Rig, build: Build, private: str, docker_client: DockerClient
+) -> None:
+    step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
+    docker_client.api.tag(step, private)
+    list(docker_client.api.push(private, stream=True, auth_config=LOGIN))
+    docker_client.api.remove_image(private)
+    with pytest.raises(ExecutorError, match="built here for another"):
+        pull(rig, private)
+    assert not docker_client.images.get(step).tags
+    assert is_hidden(rig, step)
+
+
+def test_a_record_stays_while_a_build_rests_on_its_image(
+    rig: Rig, build: Build, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    request = build(f"FROM {REFERENCE}\nRUN true\nENV A=b\n", "true")
+    step = steps_of(rig, docker_client, request)[1]
+    monkeypatch.setattr(stock, "SETTLED_S", -1)
+    rig.docker.stock.look()
+    rig.docker.stock.pull(rig.request(params={"image": step}, owner_did=request.owner_did))
+    assert is_hidden(rig, step)
+
+
+def test_an_image_pulled_by_hand_serves_other_sites_unless_the_operator_may_have_a_login(
+    rig: Rig, closed: Registry, private: str, docker_client: DockerClient, tmp_path: Path
+) -> None:
+    image = docker_client.images.pull(private, auth_config=LOGIN)
+    names = (private, image.attrs["RepoDigests"][0], str(image.id))
+    pull(rig, private, pull_policy="always")  # which must not make it one person's
+    for said in names:
+        rig.docker.stock.pull(rig.request(params={"image": said}, owner_did=STRANGER, for_other_site=True))
+    docker_config(tmp_path / "docker", closed.host, "user", "secret")
+    for said in names[:2]:
+        assert refusal(rig, said, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
+    assert is_hidden(rig, str(image.id), for_other_site=True)
+    (tmp_path / "docker" / "config.json").write_text("{damaged")
+    assert refusal(rig, private, for_other_site=True).cause is Cause.IMAGE_UNAUTHORIZED
+
+
+def test_an_image_made_by_hand_runs_for_everybody_once_it_has_a_name(
+    rig: Rig, docker_client: DockerClient
+) -> None:
+    rig.run("true")  # makes the base image
+    container = docker_client.containers.create(REFERENCE)
+    image, name = container.commit(), f"by-hand-{uuid.uuid4().hex}:1"
+    container.remove()
+    try:
+        assert "needs a name" in refusal(rig, str(image.id)).detail
+        image.tag(name)
+        for said in (name, str(image.id)):
+            assert rig.run(params={"image": said, "cmd": ["echo", "here"]}, owner_did=STRANGER)[1] == "here\n"
+    finally:
+        rig.clean(docker_client)
+        docker_client.images.remove(str(image.id), force=True)

@@ -1,0 +1,66 @@
+"""Says whether an image runs on the engine's machine: on its processor, or in an emulator."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from deployments.ensemble.members.surroundings import ARCHITECTURES
+from workers.executors.docker.engine import Engine
+
+# The further architectures that a processor runs.
+ALSO: Final = {"amd64": {"386"}, "arm64": {"arm"}}
+# The numbers of architectures in the header of an ELF program:
+# https://refspecs.linuxfoundation.org/elf/gabi4+/ch4.eheader.html
+MACHINES: Final = {"386": 3, "arm": 40, "amd64": 62, "arm64": 183, "ppc64le": 21, "s390x": 22, "riscv64": 243}
+EMULATORS: Final = Path("/proc/sys/fs/binfmt_misc")
+MACHINE_AT: Final = slice(18, 20)
+
+
+def misfit(image: Mapping[str, Any], machine: tuple[str, str], emulators: Path | None = EMULATORS) -> str:
+    """Return why the image (the engine's document) cannot run on `machine` (system, architecture); empty when it can.
+
+    `emulators` is the folder in which the kernel lists them. It is None when the engine runs on another machine, which
+    may have an emulator for any architecture.
+    """
+    ours, theirs = platform_of(*machine), platform_of(image.get("Os"), image.get("Architecture"))
+    if not all((*ours, *theirs)) or theirs == ours:
+        return ""
+    if theirs[0] == ours[0] and (
+        theirs[1] in ALSO.get(ours[1], ()) or emulators is None or emulated(theirs[1], emulators)
+    ):
+        return ""
+    return f"it is made for {'/'.join(theirs)}, and this machine is {'/'.join(ours)}"
+
+
+def platforms(engine: Engine) -> list[str] | None:
+    """Return the architectures whose images run on the engine's machine; None when its kernel is not visible."""
+    system, own = platform_of(*engine.platform)
+    if not own or not engine.address.startswith("unix://"):
+        return None
+    ours = (system, own)
+    return sorted(name for name in {own, *MACHINES} if not misfit({"Os": system, "Architecture": name}, ours))
+
+
+def emulated(architecture: str, emulators: Path = EMULATORS) -> bool:
+    """Say whether the kernel runs programs of the architecture in an emulator (binfmt_misc)."""
+    number = MACHINES.get(architecture)
+    if number is None:
+        return False
+    wanted = number.to_bytes(2, "big" if architecture == "s390x" else "little")
+    for entry in emulators.glob("*"):
+        try:
+            lines = entry.read_text().splitlines()
+        except OSError:  # the entry `register` is write-only
+            continue
+        words = dict(line.partition(" ")[::2] for line in lines)
+        magic = words.get("magic", "")
+        if "enabled" in words and magic.startswith("7f454c46") and bytes.fromhex(magic)[MACHINE_AT] == wanted:
+            return True
+    return False
+
+
+def platform_of(system: object, architecture: object) -> tuple[str, str]:
+    name = str(architecture or "").lower()
+    return str(system or "").lower(), ARCHITECTURES.get(name, name)
