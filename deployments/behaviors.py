@@ -33,7 +33,7 @@ from deployments.services.removal import deployments_delete
 from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.services.submit import deployment_submit, read_given, warnings_before
-from deployments.services.teams import own_team, team_set
+from deployments.services.teams import demand_owner, own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from node.actors.registry import Call, behavior
@@ -423,7 +423,8 @@ def deployment_team(call: Call, request: DeploymentTeamRequest) -> DeploymentTea
 
     The team's members see the deployment and may do with it what their role allows.
     """
-    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    deployment = deployment_get(call.invoker, request.id)
+    demand_owner(deployment, call.invoker)
     team = own_team(call.invoker, request.team, call.path) if request.team else None
     team_set(deployment, team, actor=call.invoker)
     return DeploymentTeamResponse(id=deployment.pk, team=str(team or ""))

@@ -213,7 +213,7 @@ def lacks_on(identity: Identity, deployment: Deployment, path: str) -> str:
         return ""
     level = levels_of(identity).get(deployment.pk)
     if deployment.team_id is None and level is None:
-        return ""
+        return f"{deployment.owner} does not share it"
     if level is not None and level.covers(path):
         return ""
     if deployment.team_id is None or (level is not None and deployment.team_id not in team_ids(identity)):

@@ -4,18 +4,27 @@
   for the view, because either may be asynchronous. Here none is, so one change of threads is enough.
 * Django starts a thread for each request, which then connects to the database. Here threads are used again, with their
   connections.
+
+It also checks the caller's right for as long as a response streams.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 from concurrent.futures import ThreadPoolExecutor
 from typing import IO, Any
+from weakref import WeakKeyDictionary
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.core.handlers.asgi import ASGIHandler
 from django.http import HttpRequest, HttpResponseBase
 
+from deployments.sharing.checks import CheckedStream
+from dmsweb.sockets.access import Entrance, entrance_of
+from dmsweb.sockets.watch import Lapsed, look_at, watched
+
+logger = logging.getLogger(__name__)
 # PostgreSQL accepts only a hundred connections, and each idle thread has one.
 IDLE_MAX = 8
 
@@ -26,6 +35,7 @@ class Handler(ASGIHandler):
     def __init__(self) -> None:
         super().__init__()
         self._idle: list[ThreadPoolExecutor] = []
+        self._callers: WeakKeyDictionary[HttpResponseBase, Entrance] = WeakKeyDictionary()
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Answer a request, in a thread that no other request uses meanwhile."""
@@ -58,4 +68,22 @@ class Handler(ASGIHandler):
 
     async def get_response_async(self, request: HttpRequest) -> HttpResponseBase:
         """Return the response to a request."""
-        return await sync_to_async(self.get_response, thread_sensitive=True)(request)
+        return await sync_to_async(self._response, thread_sensitive=True)(request)
+
+    def _response(self, request: HttpRequest) -> HttpResponseBase:
+        response = self.get_response(request)
+        if isinstance(response, CheckedStream):
+            self._callers[response] = entrance_of(request)
+        return response
+
+    async def send_response(self, response: HttpResponseBase, send: Any) -> None:
+        """Send a response. A stream whose right ends stays incomplete, so the server closes its connection."""
+        if not isinstance(response, CheckedStream):
+            await super().send_response(response, send)
+            return
+        who = self._callers.pop(response)
+        try:
+            async with watched(look_at(who, response.check), [who.user]):
+                await super().send_response(response, send)
+        except Lapsed as why:
+            logger.info("a stream to %s is broken off: %s", who.identity, why.detail)

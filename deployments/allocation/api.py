@@ -221,7 +221,6 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
     def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Read the allocation's log as text; with `follow` until it ends or the caller leaves."""
         allocation = get_object_or_404(self.get_queryset().select_related("deployment"), pk=pk)
-        demand_on(identity_of(request), allocation.deployment, "/dms/node/deployment/logs")
         return answer(allocation, identity_of(request), request.query_params)
 
     @extend_schema(

@@ -5,13 +5,14 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 
-from django.http import HttpResponseBase, StreamingHttpResponse
+from django.http import HttpResponseBase
 from django.utils.http import content_disposition_header
 
 from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import PICTURE_MAX_BYTES, path_checked, picture
 from deployments.browse.services import Place
 from deployments.logs.views import Followed
+from deployments.sharing.checks import CheckedStream
 
 ALONE = "default-src 'none'; sandbox"
 NOT_A_FILE = "not_a_file"
@@ -22,13 +23,13 @@ def download(place: Place, path: str) -> HttpResponseBase:
     path = path_checked(path)
     try:
         told, chunks = place.begin("read", path, 0, 0)
-        return _answer(chunks, "application/octet-stream", path.rpartition("/")[2], told["bytes"])
+        return _answer(place, chunks, "application/octet-stream", path.rpartition("/")[2], told["bytes"])
     except Refusal as refusal:
         if refusal.code != NOT_A_FILE:
             raise
     told, chunks = place.begin("pack", path)
     name = told["name"] if told["name"] != "." else str(place.allocation or place.volume)
-    return _answer(chunks, "application/x-tar", f"{name}.tar")
+    return _answer(place, chunks, "application/x-tar", f"{name}.tar")
 
 
 def shown(place: Place, path: str) -> HttpResponseBase:
@@ -47,12 +48,16 @@ def shown(place: Place, path: str) -> HttpResponseBase:
         finally:
             chunks.close()
 
-    return _answer(whole(), kind, "", told["bytes"])
+    return _answer(place, whole(), kind, "", told["bytes"])
 
 
-def _answer(chunks: Iterator[bytes], kind: str, name: str, size: int | None = None) -> HttpResponseBase:
+def _answer(
+    place: Place, chunks: Iterator[bytes], kind: str, name: str, size: int | None = None
+) -> HttpResponseBase:
     """Stream the chunks. A browser saves them under `name`; without a name it may show them."""
-    response = StreamingHttpResponse(Followed(chunks, threading.Event(), placed=False), content_type=kind)
+    response = CheckedStream(
+        Followed(chunks, threading.Event(), placed=False), check=place.refused, content_type=kind
+    )
     if size is not None:
         response.headers["Content-Length"] = str(size)
     if name and (disposition := content_disposition_header(True, name)):

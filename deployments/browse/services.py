@@ -17,9 +17,11 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import path_checked
-from deployments.exec.services import exec_ask, exec_begin, exec_end, exec_seen
+from deployments.exec.services import EXEC, exec_ask, exec_begin, exec_end, exec_seen
 from deployments.models import Allocation, ExecSession
 from deployments.outside import OUTSIDE, Command, Terminal, Unopened
+from deployments.sharing.checks import allocation_refused
+from deployments.volume.selectors import volume_refused
 from node.models import Volume
 
 Chunks = Generator[bytes, None, None]
@@ -37,6 +39,13 @@ class Place:
     identity: Identity
     source: str
     remote_addr: str = ""
+
+    def refused(self, identity: Identity) -> Refusal | None:
+        """Return why the identity may not work on these files, or None."""
+        if self.volume is not None:
+            return volume_refused(identity, self.volume.pk)
+        assert self.allocation is not None
+        return allocation_refused(identity, self.allocation.pk, EXEC)
 
     def do(self, act: str, path: str, *numbers: int, data: bytes = b"") -> dict[str, Any]:
         """Do work that has no content, and return the facts. `data` is its input. Raise Refusal if it fails."""

@@ -8,14 +8,16 @@ from functools import partial
 from itertools import chain
 from pathlib import Path
 
-from django.http import HttpResponseBase, StreamingHttpResponse
+from django.http import HttpResponseBase
 
 from capabilities.rules.refusal import Refusal
+from deployments.exec.services import EXEC
 from deployments.files.services import results_left, results_source
 from deployments.logs.views import Followed, safe_name
 from deployments.models import Allocation
 from deployments.outside import ResultSource
 from deployments.rules import states
+from deployments.sharing.checks import CheckedStream, allocation_refused
 
 CHUNK_BYTES = 1 << 20
 
@@ -39,8 +41,10 @@ def results_answer(allocation: Allocation, place: str, offset: int) -> HttpRespo
         raise _missing(allocation)
     status = path.stat()
     read = _part(source, path, _absolute(allocation, place)) if place else _read(path, offset)
-    response = StreamingHttpResponse(
-        Followed(read, threading.Event(), placed=False), content_type="application/x-tar"
+    response = CheckedStream(
+        Followed(read, threading.Event(), placed=False),
+        check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
+        content_type="application/x-tar",
     )
     if not place:
         response.headers["Content-Length"] = str(max(0, status.st_size - offset))

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import chain
 
 from django.db import connections
-from django.http import HttpResponse, HttpResponseBase, StreamingHttpResponse
+from django.http import HttpResponse, HttpResponseBase
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -23,6 +23,7 @@ from deployments.logs.rules import frames
 from deployments.logs.rules.query import LogQuery, download, from_params
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE
+from deployments.sharing.checks import Check, CheckedStream, allocation_refused
 
 LOGS = "/dms/node/deployment/logs"
 NEW = "/dms/node/deployment/new"
@@ -37,16 +38,9 @@ _places = threading.BoundedSemaphore(NUMBERS.log_followers_max)
 def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]) -> HttpResponseBase:
     """Return the response for the parameters that `rules.query` reads. Raises Refusal."""
     query, how = from_params(params, timezone.now()), download(params)
-    require_right(identity)
-    if query.exact and not (allocation.owner_id == identity.pk and authorize(identity, NEW).allowed):
-        # A person who may deploy could have the secrets printed anyway; a token that may only read logs could not.
-        raise Refusal(
-            "not_authorized",
-            f"only {allocation.owner} may read this log with its secrets, and needs the capability {NEW} for it",
-            status=403,
-            hint="read it without exact",
-            capability=NEW,
-        )
+    check = log_check(allocation.pk, query)
+    if refusal := check(identity):
+        raise refusal
     if OUTSIDE.logs is None:
         raise Refusal("logs_unavailable", "this process cannot read logs", status=503)
     stopped = threading.Event()
@@ -58,7 +52,7 @@ def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]
         chunks = OUTSIDE.logs.read(allocation.pk, query, stopped=stopped.is_set)
     if how.gzip:
         chunks = gzipped(chunks)
-    response = _followed(chunks, stopped) if query.follow else _whole(chunks, stopped)
+    response = _followed(chunks, stopped, check) if query.follow else _whole(chunks, stopped, check)
     if how.gzip:
         response.headers["Content-Type"] = "application/gzip"
     if how.frames:
@@ -70,16 +64,26 @@ def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]
     return response
 
 
-def require_right(identity: Identity) -> None:
-    """Raise Refusal if the identity may not read logs."""
-    decision = authorize(identity, LOGS)
-    if not decision.allowed:
-        raise Refusal(
+def log_check(allocation_id: str, query: LogQuery) -> Check:
+    """Return the check of the right to read the log of an allocation in this way."""
+
+    def check(identity: Identity) -> Refusal | None:
+        refusal = allocation_refused(identity, allocation_id, LOGS)
+        if refusal is not None or not query.exact:
+            return refusal
+        # A person who may deploy could have the secrets printed anyway; a token that may only read logs could not.
+        own = Allocation.objects.filter(pk=allocation_id, owner=identity)
+        if own.exists() and authorize(identity, NEW).allowed:
+            return None
+        return Refusal(
             "not_authorized",
-            f"{identity.name} may not read logs: {decision.why}",
+            f"only its owner may read this log with its secrets, and needs the capability {NEW} for it",
             status=403,
-            capability=LOGS,
+            hint="read it without exact",
+            capability=NEW,
         )
+
+    return check
 
 
 def file_name(allocation: Allocation, query: LogQuery, suffix: str) -> str:
@@ -104,7 +108,7 @@ def gzipped(chunks: Iterator[bytes]) -> Iterator[bytes]:
     yield packer.flush()
 
 
-def _whole(chunks: Iterator[bytes], stopped: threading.Event) -> HttpResponseBase:
+def _whole(chunks: Iterator[bytes], stopped: threading.Event, check: Check) -> HttpResponseBase:
     """Return a short log as one response, and a long one as a stream."""
     first: list[bytes] = []
     size = 0
@@ -113,11 +117,13 @@ def _whole(chunks: Iterator[bytes], stopped: threading.Event) -> HttpResponseBas
         size += len(chunk)
         if size > AT_ONCE_BYTES:
             rest = chain(iter([b"".join(first)]), chunks)
-            return StreamingHttpResponse(Followed(rest, stopped, placed=False), content_type=CONTENT_TYPE)
+            return CheckedStream(
+                Followed(rest, stopped, placed=False), check=check, content_type=CONTENT_TYPE
+            )
     return HttpResponse(b"".join(first), content_type=CONTENT_TYPE)
 
 
-def _followed(chunks: Iterator[bytes], stopped: threading.Event) -> HttpResponseBase:
+def _followed(chunks: Iterator[bytes], stopped: threading.Event, check: Check) -> HttpResponseBase:
     if not _places.acquire(blocking=False):
         raise Refusal(
             "too_many_followers",
@@ -125,7 +131,7 @@ def _followed(chunks: Iterator[bytes], stopped: threading.Event) -> HttpResponse
             status=429,
             hint="read the log without follow, or try again later",
         )
-    response = StreamingHttpResponse(Followed(chunks, stopped), content_type=CONTENT_TYPE)
+    response = CheckedStream(Followed(chunks, stopped), check=check, content_type=CONTENT_TYPE)
     response.headers["Cache-Control"] = "no-store"
     response.headers["X-Accel-Buffering"] = "no"
     return response

@@ -14,10 +14,9 @@ from django.core import signing
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize
 from deployments.models import Allocation
 from deployments.remote.services.routing import path_at
-from deployments.selectors import allocations_visible_to, lacks_on
+from deployments.sharing.checks import allocation_refused
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
@@ -54,18 +53,13 @@ def ticket_read(text: str) -> Ticket:
 
 def open_refused(identity: Identity, ticket: Ticket) -> Refusal | None:
     """Return why the holder may not connect with the ticket, or None."""
-    row = allocations_visible_to(identity).select_related("deployment").defer("spec", "deployment__ensemble")
-    allocation = row.filter(pk=ticket.allocation).first()
+    allocation = Allocation.objects.defer("spec").filter(pk=ticket.allocation).first()
     if allocation is None or identity.pk != ticket.identity:
         return Refusal("not_found", "the allocation no longer exists", status=404)
     path = path_at(allocation.deployment_id, "open") if ticket.site else OPEN
-    decision = authorize(identity, path)
-    why = decision.why if not decision.allowed else lacks_on(identity, allocation.deployment, path)
-    if why:
-        return Refusal("not_authorized", f"you may not invoke {path}: {why}", status=403, capability=path)
-    if allocation.status != Allocation.Status.RUNNING:
-        return not_running(allocation)
-    return None
+    if refusal := allocation_refused(identity, allocation.pk, path):
+        return refusal
+    return None if allocation.status == Allocation.Status.RUNNING else not_running(allocation)
 
 
 def not_running(allocation: Allocation) -> Refusal:

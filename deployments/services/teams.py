@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from django.db import transaction
+from django.db.models import QuerySet
 
 from capabilities.models import Identity, Team, TeamMembership
 from capabilities.people.services import team_get, team_lacks
@@ -12,6 +13,7 @@ from capabilities.token.rules.chains import covered
 from deployments.models import Deployment
 from deployments.services.timeline import announce, record
 from deployments.sharing.rules import Level
+from node.pages.live import account_group, changed
 
 
 def own_teams(identity: Identity, path: str) -> list[str]:
@@ -46,6 +48,11 @@ def demand_owner(deployment: Deployment, actor: Identity) -> None:
         )
 
 
+def rights_changed(people: QuerySet[Identity]) -> None:
+    """Let the open connections of these people check their rights after the commit."""
+    changed(*(account_group(user) for user in people.values_list("user", flat=True) if user))
+
+
 def team_set(
     deployment: Deployment, team: Team | None, *, actor: Identity, level: Level = Level.MANAGE
 ) -> None:
@@ -54,6 +61,7 @@ def team_set(
     with transaction.atomic():
         # Announce before the change as well, to update the pages of the previous team's members.
         announce(deployment)
+        rights_changed(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
         Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
         deployment.team, deployment.team_level = team, level
         text = f"shared with the team {team}" if team else "no longer shared with a team"

@@ -8,7 +8,7 @@ from capabilities.models import Identity
 from capabilities.people.services import identity_named, team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Sharing
-from deployments.services.teams import demand_owner, own_team, team_set
+from deployments.services.teams import demand_owner, own_team, rights_changed, team_set
 from deployments.services.timeline import announce, record
 from deployments.sharing.rules import Level
 
@@ -56,6 +56,7 @@ def _person_set(deployment: Deployment, person: Identity, level: Level | None, *
                 deployment=deployment, identity=person, defaults={"level": level}
             )
             text = f"shared with {person}, who may {level} it"
+        rights_changed(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)
         record(deployment, "notice", f"{text}, by {actor}", actor=actor.did)

@@ -11,13 +11,13 @@ from django.db.models.signals import post_delete
 from django.dispatch import receiver
 
 from capabilities.models import Identity
-from node.pages.live import changed
+from node.pages.live import account_group, changed
 
 
 def account_changed(user_pk: int | None) -> None:
     """Announce after the commit that the logins or rights of an account have changed."""
     if user_pk is not None:
-        changed(f"account.{user_pk}")
+        changed(account_group(user_pk))
 
 
 def identity_changed(identity: Identity) -> None:

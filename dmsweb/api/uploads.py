@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import AsyncIterator, MutableMapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from django.contrib.auth.middleware import AuthenticationMiddleware
@@ -31,10 +32,13 @@ from deployments.files.rules.bundle import ASKED_MAX
 from deployments.files.rules.entries import PART_BYTES
 from deployments.files.services import store_of
 from deployments.outside import FileStore
+from deployments.sharing.checks import capability_refused
 from dmsweb.api import problems
 from dmsweb.api.auth import BearerToken
 from dmsweb.api.limits import Application, BodyRefused, Receive, Scope, Send, in_time
 from dmsweb.api.parsing import FileParts
+from dmsweb.sockets.access import Entrance, entrance_of
+from dmsweb.sockets.watch import Lapsed, look_at, watched
 from node.actors.invocation import invoke
 
 ADD = "/dms/node/deployment/files/add"
@@ -71,15 +75,16 @@ class Uploads:
             return message
 
         try:
-            store = await loop.run_in_executor(self._threads, _allowed, scope)
+            who, store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
-            async for batch in _batches(parts(heard)):
-                names += await loop.run_in_executor(self._threads, store.add_all, batch)
+            async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
+                async for batch in _batches(parts(heard)):
+                    names += await loop.run_in_executor(self._threads, store.add_all, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.of(error)
             with suppress(BodyRefused):
                 # A caller that still sends would not read the answer.
-                while not ended and size <= NUMBERS.files_request_max_bytes:
+                while not ended and not isinstance(error, Lapsed) and size <= NUMBERS.files_request_max_bytes:
                     await in_time(heard(), NUMBERS.request_body_timeout_s)
             await _answer(send, refusal.status, refusal.problem(), b"application/problem+json")
             return
@@ -142,8 +147,8 @@ def _taken(held: deque[memoryview], size: int) -> bytes:
     return b"".join(found)
 
 
-def _allowed(scope: Scope) -> FileStore:
-    """Return the caller's store; raise the refusal of the behavior if there is one."""
+def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
+    """Return the caller's access and store; raise the refusal of the behavior if there is one."""
     try:
         plain = ASGIRequest(scope, io.BytesIO())
         SessionMiddleware(lambda _: HttpResponse()).process_request(plain)
@@ -161,7 +166,7 @@ def _allowed(scope: Scope) -> FileStore:
             source=source_of(request),
             remote_addr=address_of(request),
         )
-        return store_of(identity)
+        return entrance_of(request), store_of(identity)
     finally:
         close_old_connections()
 

@@ -98,7 +98,7 @@ class Request:
         client = self.scope.get("client") or ("", 0)
         headers = to_service(self.headers, client=client[0], scheme=self.scheme)
         work = carry if self.socket else exchange
-        await work(target, self.scope, headers, self.receive, self.send, hold=lambda end: GATE.hold(key, end))
+        await work(target, self.scope, headers, self.receive, self.send, GATE.watched(key))
 
     async def _own(self) -> None:
         """Let a browser in that comes from the site with a ticket, or with a link that its owner has passed on."""

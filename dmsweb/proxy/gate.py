@@ -9,22 +9,26 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import partial
 
 from channels.layers import get_channel_layer
 from django.conf import settings
-from django.db import DatabaseError, close_old_connections
+from django.db import close_old_connections
 from django.utils import timezone
 
+from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Access, WebAddress
 from deployments.open.publishing import open_to_all
 from deployments.open.services import Ticket, open_refused
 from deployments.open.visits import allocation_at, visit_of
-from dmsweb.sockets.access import Entrance, account_group
+from dmsweb.sockets.access import Entrance
+from dmsweb.sockets.watch import watched
+from node.pages.live import account_group
 
 logger = logging.getLogger(__name__)
 KEPT_MAX = 10_000
@@ -59,10 +63,10 @@ class Key:
 
 @dataclass(slots=True)
 class Kept:
-    """The result of a check, and the account that it depends on."""
+    """The result of a check, and the accounts that it depends on."""
 
     result: Target | Exception
-    user: int
+    users: tuple[int, ...]
     until: float
 
 
@@ -72,8 +76,7 @@ class Gate:
 
     _kept: dict[Key, Kept] = field(default_factory=dict)
     _looking: dict[Key, asyncio.Future[Kept]] = field(default_factory=dict)
-    _held: dict[Key, set[Callable[[], None]]] = field(default_factory=dict)
-    _tasks: list[asyncio.Task[None]] = field(default_factory=list)
+    _hearing: asyncio.Task[None] | None = None
     _groups: set[str] = field(default_factory=set)
     _channel: str = ""
     _beginning: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -100,36 +103,34 @@ class Gate:
         while len(self._kept) >= KEPT_MAX:
             del self._kept[next(iter(self._kept))]
         self._kept[key] = kept
-        if kept.user:
-            await self._listen(account_group(kept.user))
+        for user in kept.users:
+            await self._listen(account_group(user))
         return kept
 
-    def hold(self, key: Key, end: Callable[[], None]) -> Callable[[], None]:
-        """Call `end` when the visit may not continue. Return a function that takes this back."""
-        ends = self._held.setdefault(key, set())
-        ends.add(end)
+    def watched(self, key: Key) -> AbstractAsyncContextManager[None]:
+        """Return the watch over a connection of a visit that has just been admitted."""
+        kept = self._kept.get(key)
+        return watched(partial(self._refused, key), kept.users if kept else ())
 
-        def release() -> None:
-            ends.discard(end)
-            if not ends and self._held.get(key) is ends:
-                del self._held[key]
-
-        return release
+    async def _refused(self, key: Key) -> Refusal | None:
+        """Return why a visit has lost the login or the right. A service that ends closes its connections itself."""
+        result = (await self._look(key)).result
+        if isinstance(result, NotEntered):
+            return Refusal("not_entered", "Your login or the publication has ended.", status=401)
+        return result if isinstance(result, Refusal) and result.status in (403, 404) else None
 
     async def _listen(self, group: str) -> None:
-        """Hear of changes of an account, and check open connections from time to time."""
+        """Hear of changes of an account."""
         if group in self._groups:
             return
         async with self._beginning:
-            if not self._tasks:
-                self._tasks.append(asyncio.create_task(self._watch()))
             try:
                 if not self._channel:
                     self._channel = await get_channel_layer().new_channel()
-                    self._tasks.append(asyncio.create_task(self._hear()))
+                    self._hearing = asyncio.create_task(self._hear())
                 await get_channel_layer().group_add(group, self._channel)
                 self._groups.add(group)
-            except Exception as fault:  # noqa: BLE001 - whatever the broker's client raises; `_watch` still looks
+            except Exception as fault:  # noqa: BLE001 - whatever the broker's client raises; results expire anyway
                 logger.warning("changes of accounts are noticed later: %s", fault)
 
     async def _hear(self) -> None:
@@ -140,44 +141,26 @@ class Gate:
                 logger.warning("changes of accounts are noticed later: %s", fault)
                 await asyncio.sleep(AGAIN_S)
                 continue
-            changed = [key for key, kept in self._kept.items() if account_group(kept.user) == event["group"]]
-            for key in changed:
-                del self._kept[key]
-            await self._check_held([key for key in changed if key in self._held])
-
-    async def _watch(self) -> None:
-        while True:
-            await asyncio.sleep(NUMBERS.socket_recheck_s)
-            await self._check_held(list(self._held))
-
-    async def _check_held(self, keys: list[Key]) -> None:
-        """End the connections of visits that have lost the login or the right. The others see to their own end."""
-        for key in keys:
-            try:
-                result = (await self._look(key)).result
-            except DatabaseError as fault:
-                logger.warning("a visit could not be checked: %s", fault)
-                continue
-            if isinstance(result, NotEntered) or (
-                isinstance(result, Refusal) and result.status in (403, 404)
-            ):
-                for end in list(self._held.get(key, ())):
-                    end()
+            for key, kept in list(self._kept.items()):
+                if event["group"] in map(account_group, kept.users):
+                    del self._kept[key]
 
 
 def _checked(key: Key) -> Kept:
     close_old_connections()
-    user = 0
+    people: list[Identity] = []
     try:
         address = WebAddress.objects.select_related("owner").filter(name=key.name).first()
         if address is None:
             raise Refusal("not_found", "There is no service of this name.", status=404)
         identity = address.owner
+        people.append(identity)
         if not open_to_all(address, key.cookie, timezone.now()):
             visit = visit_of(key.name, key.cookie) if key.cookie else None
             if visit is None:
                 raise NotEntered
-            identity, user = visit.identity, visit.user
+            identity = visit.identity
+            people.append(identity)
             if not Entrance(visit.identity, visit.user, session=visit.login).holds():
                 raise NotEntered
         allocation = allocation_at(address)
@@ -195,7 +178,11 @@ def _checked(key: Key) -> Kept:
         result = fault
     finally:
         close_old_connections()
-    return Kept(result, user, time.monotonic() + NUMBERS.visit_recheck_s)
+    return Kept(
+        result,
+        tuple({one.user_id for one in people if one.user_id}),
+        time.monotonic() + NUMBERS.visit_recheck_s,
+    )
 
 
 GATE = Gate()

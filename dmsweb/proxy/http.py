@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, MutableMapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
@@ -13,10 +13,12 @@ from deployments.outside import OUTSIDE, Unopened
 from dmsweb.proxy.connection import ServiceConnection
 from dmsweb.proxy.gate import Target
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
+from dmsweb.sockets.watch import Lapsed
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
 Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
+Watch = AbstractAsyncContextManager[None]
 
 
 async def connect(target: Target, factory: Callable[[], asyncio.Protocol]) -> asyncio.Protocol:
@@ -62,12 +64,28 @@ POOL = Pool()
 
 
 async def exchange(
-    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, hold: Any
+    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
     """Pass on the request with these headers, and the answer. Raises Unopened before the answer has begun.
 
-    `hold` takes a function that ends the exchange, and returns one that takes this back.
+    When the right ends, the answer stays incomplete, so the server closes its connection.
     """
+    begun = False
+
+    async def noted(message: MutableMapping[str, Any]) -> None:
+        nonlocal begun
+        begun = True
+        await send(message)
+
+    try:
+        async with watch:
+            await _exchange(target, scope, headers, receive, noted)
+    except Lapsed:
+        if not begun:
+            raise
+
+
+async def _exchange(target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send) -> None:
     given = dict(scope["headers"])
     has_body = b"transfer-encoding" in given or given.get(b"content-length", b"0") != b"0"
     if has_body and b"content-length" not in given:
@@ -79,8 +97,8 @@ async def exchange(
             made = await connect(target, ServiceConnection)
             assert isinstance(made, ServiceConnection)
             connection = made
-        release = hold(connection.close)
         sending: asyncio.Task[None] | None = None
+        whole = False
         try:
             try:
                 connection.send_head(scope["method"], path, headers)
@@ -97,12 +115,12 @@ async def exchange(
                 while (piece := await connection.piece()) is not None:
                     await send({"type": "http.response.body", "body": piece, "more_body": True})
                 await send({"type": "http.response.body", "body": b""})
+                whole = True
         finally:
-            release()
             if sending is not None:
                 sending.cancel()
                 await asyncio.gather(sending, return_exceptions=True)
-            if connection.reusable and connection.sent and not connection.lost:
+            if whole and connection.reusable and connection.sent and not connection.lost:
                 POOL.give(target, connection)
             else:
                 connection.close()

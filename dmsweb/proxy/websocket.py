@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
 from websockets.asyncio.client import ClientConnection
 from websockets.client import ClientProtocol
@@ -15,35 +14,36 @@ from websockets.uri import parse_uri
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Unopened
 from dmsweb.proxy.gate import Target
-from dmsweb.proxy.http import Receive, Scope, Send, connect
+from dmsweb.proxy.http import Receive, Scope, Send, Watch, connect
 from dmsweb.proxy.rules.headers import Headers, to_browser
+from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
 
 # The client library writes these itself.
 OF_THE_HANDSHAKE = frozenset((b"host", b"origin", b"user-agent"))
-LEFT, ENDED = 1001, 4401
+LEFT = 1001
 
 
 async def carry(
-    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, hold: Any
+    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
     """Open a WebSocket to the service and pass messages on until either side closes. Raises Unopened before that."""
     service = await _opened(target, scope, headers, send)
     if service is None:
         return
-    ended = asyncio.Event()
-    release = hold(ended.set)
-    tasks = [
-        asyncio.ensure_future(work) for work in (_there(service, receive), _back(service, send), ended.wait())
-    ]
+    tasks = [asyncio.ensure_future(work) for work in (_there(service, receive), _back(service, send))]
     try:
-        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        if ended.is_set():
-            await send({"type": "websocket.close", "code": ENDED, "reason": "your login or right has ended"})
+        try:
+            async with watch:
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+    except Lapsed:
+        await send(
+            {"type": "websocket.close", "code": ACCESS_ENDED, "reason": "your login or right has ended"}
+        )
     finally:
-        release()
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
         await service.close(LEFT)
 
 

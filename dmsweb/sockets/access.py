@@ -1,14 +1,12 @@
-"""Access to WebSockets: each belongs to a login or API token, and closes when that ends."""
+"""The login, API token or other site to which a long connection belongs."""
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
 from importlib import import_module
 from typing import Any
 
-from channels.db import database_sync_to_async
 from django.conf import settings
 from django.contrib.auth import HASH_SESSION_KEY
 from django.db.models import Q
@@ -17,22 +15,29 @@ from django.utils.crypto import constant_time_compare
 from rest_framework.exceptions import AuthenticationFailed
 
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user, narrowed
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.api.auth import BearerToken
+from node.peers.exclusions import blocked_words
 
 SCHEME = b"bearer "
 
 
 @dataclass(frozen=True, slots=True)
 class Entrance:
-    """The identity that opened a WebSocket, and its login or API token."""
+    """The identity that opened a connection, and its login or API token."""
 
     identity: Identity
     user: int
     token: str = ""
     session: str = ""
+
+    def refused(self) -> Refusal | None:
+        """Return the refusal for an access that has ended."""
+        if self.holds():
+            return None
+        return Refusal("logged_out", "you have been logged out, or your token has ended", status=401)
 
     def holds(self) -> bool:
         """Say whether the access is still valid: an active account, and a login or token that has not ended."""
@@ -56,9 +61,18 @@ class SiteEntrance:
     identity: Identity
     user: int = 0
 
-    def holds(self) -> bool:
-        """Return True: a site has no login, and the terminal checks its capabilities itself."""
-        return True
+    def refused(self) -> Refusal | None:
+        """Return the refusal for a site that is blocked. A site has no login."""
+        words = blocked_words(self.identity.did)
+        return Refusal("peer_blocked", words, status=403) if words else None
+
+
+def entrance_of(request: Any) -> Entrance:
+    """Return the access of the caller of an HTTP request, who must be logged in."""
+    identity = identity_for_user(request.user)
+    if isinstance(token := getattr(request, "auth", None), ApiToken):
+        return Entrance(narrowed(identity, token.scope), request.user.pk, token=token.pk)
+    return Entrance(identity, request.user.pk, session=request.session.session_key)
 
 
 def entrance(scope: Mapping[str, Any]) -> Entrance | None:
@@ -80,58 +94,3 @@ def _by_token(header: bytes) -> Entrance | None:
     except AuthenticationFailed:
         return None
     return Entrance(narrowed(identity_for_user(user), row.scope), user.pk, token=row.pk)
-
-
-ACCESS_ENDED = 4401
-
-
-def account_group(user_pk: int) -> str:
-    """Return the live group of an account; a change tells its sockets to check their access again."""
-    return f"account.{user_pk}"
-
-
-class Watched:
-    """A mixin for consumers that closes the socket when its access ends.
-
-    Consumers call `watch` after accepting and `unwatch` at the end. Changes of an account arrive through its group. A
-    periodic check covers lost messages.
-    """
-
-    channel_layer: Any
-    channel_name: str
-    close: Any
-    who: Entrance | SiteEntrance | None = None
-    _watching: asyncio.Task[None] | None = None
-
-    async def watch(self, who: Entrance | SiteEntrance) -> None:
-        """Begin to check the access of the socket."""
-        self.who = who
-        await self.channel_layer.group_add(account_group(who.user), self.channel_name)
-        self._watching = asyncio.create_task(self._look_again())
-
-    async def unwatch(self) -> None:
-        if self._watching is not None:
-            self._watching.cancel()
-        if self.who is not None:
-            await self.channel_layer.group_discard(account_group(self.who.user), self.channel_name)
-
-    async def _look_again(self) -> None:
-        while True:
-            await asyncio.sleep(NUMBERS.socket_recheck_s)
-            await self.check_access()
-
-    async def live_changed(self, event: dict[str, Any]) -> None:
-        """Check the access at once if the account has changed."""
-        if self.who is not None and event["group"] == account_group(self.who.user):
-            await self.check_access()
-
-    async def check_access(self) -> bool:
-        """Return True while the access is valid; close the socket otherwise."""
-        if self.who is not None and await database_sync_to_async(self.may_go_on)(self.who):
-            return True
-        await self.close(ACCESS_ENDED)
-        return False
-
-    def may_go_on(self, who: Any) -> bool:
-        """Say whether the socket may stay open. Consumers extend this with their own conditions."""
-        return bool(who.holds())

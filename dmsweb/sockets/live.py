@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 from channels.db import database_sync_to_async
@@ -10,10 +11,12 @@ from channels.generic.websocket import AsyncJsonWebsocketConsumer
 from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.bids.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
-from dmsweb.sockets.access import Watched, entrance
+from dmsweb.sockets.access import entrance
+from dmsweb.sockets.watch import Watched
 from node.selectors import nodes_visible_to
 
 
@@ -50,13 +53,14 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     async def connect(self) -> None:
         """Accept people who are logged in; refuse others before the handshake ends."""
         self.groups_held: set[str] = set()
+        self.holding = asyncio.Lock()
         who = await database_sync_to_async(entrance)(self.scope)
         if who is None:
             await self.close()
             return
-        self.identity = who.identity
+        self.who = who
         await self.accept()
-        await self.watch(who)
+        self.watch(who, self._look)
 
     async def receive_json(self, content: Any, **kwargs: Any) -> None:
         """Replace the subscriptions with those of the requested groups that the person may see."""
@@ -67,14 +71,15 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             )
             return
         groups = list(dict.fromkeys(str(group)[:99] for group in asked))
-        allowed = await self._hold(groups)
+        async with self.holding:
+            allowed = await self._hold(groups)
         await self.send_json(
             {"subscribed": allowed, "refused": [g for g in groups if g not in self.groups_held]}
         )
 
     async def _hold(self, groups: list[str]) -> list[str]:
         """Join those of the groups that the person may see, and leave all others."""
-        allowed: list[str] = await database_sync_to_async(allowed_groups)(self.identity, groups)
+        allowed: list[str] = await database_sync_to_async(allowed_groups)(self.who.identity, groups)
         for group in self.groups_held - set(allowed):
             await self.channel_layer.group_discard(group, self.channel_name)
         for group in set(allowed) - self.groups_held:
@@ -82,21 +87,21 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         self.groups_held = set(allowed)
         return allowed
 
-    async def check_access(self) -> bool:
-        """Check the access, and leave the groups that the person may no longer see."""
-        valid = await super().check_access()
-        if valid:
-            await self._hold(sorted(self.groups_held))
-        return valid
+    async def _look(self) -> Refusal | None:
+        """Check the login, and leave the groups that the person may no longer see."""
+        refusal: Refusal | None = await database_sync_to_async(self.who.refused)()
+        if refusal is None:
+            async with self.holding:
+                await self._hold(sorted(self.groups_held))
+        return refusal
 
     async def live_changed(self, event: dict[str, Any]) -> None:
         """Report the change of a group."""
-        await super().live_changed(event)
         if event["group"] in self.groups_held:
             await self.send_json({"changed": [event["group"]]})
 
     async def disconnect(self, code: int) -> None:
         """Leave all groups."""
-        await self.unwatch()
+        self.unwatch()
         for group in self.groups_held:
             await self.channel_layer.group_discard(group, self.channel_name)

@@ -17,15 +17,14 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize
 from deployments.logs.rules.query import LogQuery, from_params
+from deployments.logs.views import log_check
 from deployments.outside import OUTSIDE
-from deployments.selectors import allocations_visible_to, lacks_on
-from dmsweb.sockets.access import Entrance, Watched, entrance
+from dmsweb.sockets.access import entrance
+from dmsweb.sockets.watch import Watched, look_at
 
 logger = logging.getLogger(__name__)
 
-LOGS = "/dms/node/deployment/logs"
 TAIL_LINES = 2_000
 QUEUE_CHUNKS = 32
 BATCH_BYTES = 65_536
@@ -62,11 +61,11 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             self.query = wanted({name: values[0] for name, values in asked.items()})
         except Refusal:
             who = None
-        if who is None or not await database_sync_to_async(self.may_go_on)(who):
+        if who is None or await (look := look_at(who, log_check(self.allocation, self.query)))():
             await self.close()
             return
         await self.accept()
-        await self.watch(who)
+        self.watch(who, look)
         if not _free.acquire(blocking=False):
             limit = NUMBERS.log_followers_max
             await self.send_json(
@@ -76,14 +75,11 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             return
         self.sender = asyncio.create_task(self._follow())
 
-    def may_go_on(self, who: Entrance) -> bool:
-        """Say whether the person's access is valid, and they may read the log of the allocation."""
-        identity = who.identity
-        rows = allocations_visible_to(identity).select_related("deployment").only("deployment")
-        row = rows.filter(pk=self.allocation).first()
-        if row is None or not authorize(identity, LOGS).allowed:
-            return False
-        return who.holds() and not lacks_on(identity, row.deployment, LOGS)
+    def stop(self) -> None:
+        """Stop reading and sending."""
+        self.stopped.set()
+        if self.sender is not None:
+            self.sender.cancel()
 
     async def _follow(self) -> None:
         """Start the reading thread, send its output, and close the socket when the log ends."""
@@ -142,10 +138,8 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
 
     async def disconnect(self, code: int) -> None:
         """Stop reading."""
-        self.stopped.set()
-        await self.unwatch()
-        if self.sender is not None:
-            self.sender.cancel()
+        self.unwatch()
+        self.stop()
 
 
 async def _batch(queue: asyncio.Queue[bytes | None]) -> tuple[bytes, bool]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import suppress
+from functools import partial
 
 from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
@@ -18,7 +19,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.open.services import Ticket, open_refused, ticket_read
 from deployments.outside import OUTSIDE, Unopened
-from dmsweb.sockets.access import Entrance, SiteEntrance, Watched, entrance
+from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
+from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
 from workers.connection.streams import Streams, Unconnected, splice
 from workers.connection.transport import CarriedTransport
 
@@ -31,6 +33,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
     """The socket of one connection. It closes when the connection, the login or the right ends."""
 
     open_now = 0
+    lapsed = False
 
     async def connect(self) -> None:
         """Refuse unknown clients before the handshake ends. Known ones get the reason if there is no connection."""
@@ -46,14 +49,14 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         try:
             self.ticket = self.given_ticket()
-            if refusal := await database_sync_to_async(open_refused)(who.identity, self.ticket):
+            if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                 raise refusal
             streams = await self._connected()
         except Refusal as refusal:
             await self.send(text_data=json.dumps({"error": refusal.problem()}))
             await self.close(REFUSED)
             return
-        await self.watch(who)
+        self.watch(who, look_at(who, self._refused))
         await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
         self.carrying = asyncio.create_task(self._carry(streams))
 
@@ -95,14 +98,20 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         """Keep a message for the connection. Its window limits how much can wait."""
         self.messages.put_nowait(bytes_data if bytes_data is not None else text_data)
 
-    def may_go_on(self, who: Entrance | SiteEntrance) -> bool:
-        """Say whether the login holds, and the person may still open the allocation."""
-        refusal = open_refused(who.identity, self.ticket)
-        return who.holds() and (refusal is None or refusal.code == "allocation_not_running")
+    def _refused(self, identity: Identity) -> Refusal | None:
+        """Return why the right has ended. An allocation that ends closes its connections itself."""
+        refusal = open_refused(identity, self.ticket)
+        return None if refusal is None or refusal.code == "allocation_not_running" else refusal
+
+    def stop(self) -> None:
+        """End the connection to the allocation."""
+        self.lapsed = True
+        if self.carrying is not None:
+            self.carrying.cancel()
 
     async def disconnect(self, code: int) -> None:
         """End the connection to the allocation."""
-        await self.unwatch()
+        self.unwatch()
         # `_carry` passes on what the client sent before it closed the socket, and then ends.
         self.messages.put_nowait(None if code in CLOSED else code)
 
@@ -130,7 +139,7 @@ class Messages:
     async def close(self) -> None:
         """Close the socket."""
         with suppress(Exception):  # the client may have closed it
-            await self._consumer.close(ENDED)
+            await self._consumer.close(ACCESS_ENDED if self._consumer.lapsed else ENDED)
 
 
 class SitePortConsumer(PortConsumer):

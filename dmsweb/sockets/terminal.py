@@ -34,17 +34,12 @@ from django.db import connections
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize
-from deployments.browse.rules import CHANGING
 from deployments.exec.behaviors import SIZE_MAX
-from deployments.exec.services import EXEC, command_of, exec_begin, exec_end, exec_seen, exec_site
-from deployments.models import Allocation, ExecSession
+from deployments.exec.checks import exec_refused
+from deployments.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
 from deployments.outside import OUTSIDE, Terminal, Unopened
-from deployments.remote.services.routing import path_at
-from deployments.rules import states
-from deployments.selectors import allocations_visible_to, lacks_on
-from deployments.volume.selectors import volume_refused
-from dmsweb.sockets.access import Entrance, SiteEntrance, account_group, entrance
+from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
+from dmsweb.sockets.watch import look_at, watched
 
 logger = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -67,14 +62,6 @@ def _alone(work: Callable[..., T], *arguments: Any) -> T:
         connections.close_all()
 
 
-class Ended(Exception):
-    """The session ends before its command; `refusal` says why."""
-
-    def __init__(self, refusal: Refusal) -> None:
-        super().__init__(refusal.code)
-        self.refusal = refusal
-
-
 class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     """The socket of one terminal session, from its ticket to its end."""
 
@@ -90,8 +77,6 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         self.room = asyncio.Event()
         self.shown = asyncio.Event()
         self.bytes_in = self.bytes_out = self.bytes_shown = 0
-        self.look = asyncio.Event()
-        self.account = ""
         asked = parse_qs(self.scope["query_string"].decode()).get("window", [""])[0]
         self.out_window = max(int(asked), 4_096) if asked.isdecimal() and len(asked) < 12 else 0
         who = await database_sync_to_async(self.who_comes)()
@@ -105,7 +90,8 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         except Refusal as refusal:
             await self._refuse(refusal)
             return
-        lost = await database_sync_to_async(withdrawn)(who, self.session)
+        self.look = look_at(who, partial(exec_refused, session=self.session))
+        lost = await self.look()
         if lost is not None:
             await database_sync_to_async(exec_end)(
                 self.session, exit_code=None, reason=lost.code, bytes_in=0, bytes_out=0
@@ -113,17 +99,11 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self._refuse(lost)
             return
         self.window = NUMBERS.files_window_bytes if self.session.files else self.window
-        self.account = account_group(who.user)
-        await self.channel_layer.group_add(self.account, self.channel_name)
         self.running = asyncio.create_task(self._run(who))
 
     def who_comes(self) -> Entrance | SiteEntrance | None:
         """Return the access of the client that opened the socket."""
         return entrance(self.scope)
-
-    async def live_changed(self, event: dict[str, Any]) -> None:
-        """Look at once when the account has changed."""
-        self.look.set()
 
     async def _run(self, who: Entrance | SiteEntrance) -> None:
         """Open the terminal, run the session, and always record how it ended."""
@@ -131,14 +111,15 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         reason = "lost"
         try:
             terminal = await self._open()
-            code = await self._carry(who, terminal)
+            async with watched(self.look, [who.user], NUMBERS.exec_recheck_s):
+                code = await self._carry(terminal)
             reason = ""
             if code >= 128 and not await in_thread(_alone, self._runs):
                 reason = "allocation_ended"
-        except Ended as ended:
-            reason = ended.refusal.code
+        except Refusal as refusal:
+            reason = refusal.code
             with suppress(Exception):
-                await self._refuse(ended.refusal)
+                await self._refuse(refusal)
         except asyncio.CancelledError:
             reason = "site_stopped" if self.close_code == STOPPED else "closed"
         except OSError:
@@ -167,7 +148,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     async def _open(self) -> Terminal:
         source = OUTSIDE.terminals
         if source is None:
-            raise Ended(Refusal("exec_unavailable", "this process cannot open terminals", status=503))
+            raise Refusal("exec_unavailable", "this process cannot open terminals", status=503)
         session = self.session
         begin = (
             partial(source.open_volume, session.volume_id)
@@ -184,7 +165,7 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 self.terminal = await opening
             raise
         except Unopened as fault:
-            raise Ended(Refusal(fault.code, fault.detail, status=409)) from fault
+            raise Refusal(fault.code, fault.detail, status=409) from fault
         self.moved = asyncio.get_running_loop().time()
         if self.size is not None:
             await in_thread(terminal.resize, *self.size)
@@ -200,11 +181,11 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         )
         return terminal
 
-    async def _carry(self, who: Entrance | SiteEntrance, terminal: Terminal) -> int:
-        """Pass on input and output until the command ends; raise Ended if something else ends the session."""
+    async def _carry(self, terminal: Terminal) -> int:
+        """Pass on input and output until the command ends; raise Refusal if something else ends the session."""
         tasks = [
             asyncio.create_task(work)
-            for work in (self._output(terminal), self._input(terminal), self._watch(who, terminal))
+            for work in (self._output(terminal), self._input(terminal), self._note(terminal))
         ]
         output = tasks[0]
         try:
@@ -245,18 +226,14 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self._say({"taken": len(chunk)})
         await in_thread(terminal.close_input)
 
-    async def _watch(self, who: Entrance | SiteEntrance, terminal: Terminal) -> None:
-        """Check every few seconds whether the session may continue; raise Ended if not."""
+    async def _note(self, terminal: Terminal) -> None:
+        """Note every few seconds that the session is alive; raise Refusal when it has been idle for too long."""
         while True:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self.look.wait(), NUMBERS.exec_recheck_s)
-            self.look.clear()
+            await asyncio.sleep(NUMBERS.exec_recheck_s)
             if asyncio.get_running_loop().time() - self.moved > NUMBERS.exec_idle_s:
-                text = f"there was no input or output for {NUMBERS.exec_idle_s:g} s"
-                raise Ended(Refusal("idle", text, status=408))
-            refusal = await database_sync_to_async(withdrawn)(who, self.session)
-            if refusal is not None:
-                raise Ended(refusal)
+                raise Refusal(
+                    "idle", f"there was no input or output for {NUMBERS.exec_idle_s:g} s", status=408
+                )
             await database_sync_to_async(self._seen)(terminal)
 
     def _seen(self, terminal: Terminal) -> None:
@@ -324,8 +301,6 @@ class TerminalConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """End the command when the client disconnects or the site stops."""
         self.close_code = code
         self.room.set()
-        if self.account:
-            await self.channel_layer.group_discard(self.account, self.channel_name)
         if self.running is not None and not self.running.done():
             self.running.cancel()
             await asyncio.wait([self.running])
@@ -338,36 +313,3 @@ class SiteTerminalConsumer(TerminalConsumer):
         """Return the site that got the ticket."""
         identity = exec_site(self.scope["url_route"]["kwargs"]["ticket"])
         return SiteEntrance(identity) if identity is not None else None
-
-
-def withdrawn(who: Entrance | SiteEntrance, session: ExecSession) -> Refusal | None:
-    """Return why the session may not continue, or None."""
-    if not who.holds():
-        return Refusal("logged_out", "you have been logged out, or your token was revoked", status=401)
-    allocation = session.allocation
-    if allocation is None:
-        return volume_refused(who.identity, session.volume_id or 0)
-    path = EXEC if isinstance(who, Entrance) else path_at(allocation.deployment_id, "exec")
-    decision = authorize(who.identity, path)
-    if not decision.allowed:
-        return Refusal(
-            "not_authorized",
-            f"you may no longer invoke {path}: {decision.why}",
-            status=403,
-            hint=f"ask an administrator of this node for the capability {path}",
-            capability=path,
-        )
-    lacks = lacks_on(who.identity, allocation.deployment, EXEC)
-    if lacks:
-        return Refusal(
-            "not_authorized", f"you may no longer invoke {EXEC}: {lacks}", status=403, capability=EXEC
-        )
-    row = allocations_visible_to(who.identity).filter(pk=session.allocation_id)
-    found = row.values_list("status", "execution_id").first()
-    if found is None:
-        return Refusal("not_found", "the allocation no longer exists", status=404)
-    reads = session.files and session.files not in CHANGING
-    allowed = (Allocation.Status.RUNNING, *(states.ALLOCATION_TERMINAL if reads else ()))
-    if found[0] not in allowed or found[1] != session.execution_id:
-        return Refusal("allocation_ended", "the allocation has ended or restarted", status=409)
-    return None

@@ -139,6 +139,11 @@ def settle(timeout_s: float) -> None:
         known.settle(timeout_s)
 
 
+def account_group(user_pk: int) -> str:
+    """Return the group of an account. A change tells its open connections to check their rights again."""
+    return f"account.{user_pk}"
+
+
 def changed(*groups: str) -> None:
     """Announce a change to `groups` after commit. Never raises, never waits for the broker."""
     if groups:

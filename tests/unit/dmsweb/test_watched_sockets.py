@@ -15,8 +15,9 @@ from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import password_set, user_switch
 from dmsweb.accounts.token.services import token_create, token_revoke
 from dmsweb.asgi import application
-from dmsweb.sockets.access import ACCESS_ENDED, account_group
+from dmsweb.sockets.watch import ACCESS_ENDED
 from node.pages import live
+from node.pages.live import account_group
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
 
@@ -110,6 +111,9 @@ async def test_what_a_role_no_longer_shows_is_left(people, announced):
     assert (await socket.receive())["subscribed"] == [group]
     await sync_to_async(role_assign)(people.charlie, "viewer")
     await tell(announced)
+    async with asyncio.timeout(PATIENCE_S):
+        while get_channel_layer().groups.get(group):
+            await asyncio.sleep(0.02)
     await tell([group])
     assert await socket.receive_nothing(0.2)
     await socket.disconnect()
@@ -150,7 +154,7 @@ def test_settling_waits_until_all_is_published():
 async def test_a_lost_message_is_found_by_looking_again(people, monkeypatch):
     from dataclasses import replace
 
-    from dmsweb.sockets import access as watched
+    from dmsweb.sockets import watch as watched
 
     monkeypatch.setattr(watched, "NUMBERS", replace(NUMBERS, socket_recheck_s=0.05))
     socket = by_cookie(await sync_to_async(people.client)("bob"))
