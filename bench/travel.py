@@ -20,7 +20,7 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import Wanted, bring
+from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.upload import upload
 from dmsweb.home import Home
 
@@ -111,6 +111,7 @@ def _results(site: BenchSite, session: Session, source: Path, target: Path) -> l
     found = []
     for _ in range(ROUNDS):
         shutil.rmtree(target)
-        found.append(_seconds(partial(bring, session, row["id"], [Wanted("/work", target)])))
+        results = Results(session, [Wanted("/work", target)])
+        found.append(_seconds(partial(results.bring, "bench", row["id"])))
     shutil.rmtree(target)
     return found

@@ -137,6 +137,7 @@ class Numbers(BidNumbers):
     files_answer_s: float = 30.0  # for one of them
     files_lost_s: float = 120.0  # a start waits so long for a site or node that gives no parts
     results_max_bytes: int = 32 * (1 << 30)  # of an allocation
+    results_max_count: int = 1_000_000  # files and folders of an allocation
     results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node; the oldest go first
 
     # Work on other sites. The orchestrator calls its part a share, and the provider calls it a job.

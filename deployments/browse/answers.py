@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 
 from django.http import HttpResponseBase
 from django.utils.http import content_disposition_header
@@ -11,6 +12,7 @@ from django.utils.http import content_disposition_header
 from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import PICTURE_MAX_BYTES, path_checked, picture
 from deployments.browse.services import Place
+from deployments.files.rules.archives import sifted
 from deployments.logs.views import Followed
 from deployments.sharing.checks import CheckedStream
 
@@ -29,7 +31,12 @@ def download(place: Place, path: str) -> HttpResponseBase:
             raise
     told, chunks = place.begin("pack", path)
     name = told["name"] if told["name"] != "." else str(place.allocation or place.volume)
-    return _answer(place, chunks, "application/x-tar", f"{name}.tar")
+
+    def harmless() -> Iterator[bytes]:
+        with closing(chunks):
+            yield from sifted(chunks)
+
+    return _answer(place, harmless(), "application/x-tar", f"{name}.tar")
 
 
 def shown(place: Place, path: str) -> HttpResponseBase:

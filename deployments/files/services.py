@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Any
 
 from capabilities.models import Identity
@@ -12,6 +12,7 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.rules.repository import Repository
+from deployments.files.rules.results import Left
 from deployments.models import Allocation, Deployment, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules import states
@@ -54,19 +55,6 @@ def results_source() -> ResultSource:
     if OUTSIDE.results is None:
         raise Refusal("files_unavailable", "this process cannot read files", status=503)
     return OUTSIDE.results
-
-
-@dataclass(frozen=True, slots=True)
-class Left:
-    """The results of an attempt.
-
-    `places` has the absolute path for each path in the ensemble, empty if there was nothing. `left_out` has a sentence
-    about all that is missing.
-    """
-
-    size: int = 0
-    places: tuple[str, ...] = ()
-    left_out: tuple[str, ...] = ()
 
 
 def results_note(allocation: Allocation, left: Left) -> None:

@@ -123,3 +123,15 @@ def test_an_ensemble_takes_a_folder_along_and_says_where_its_results_are(idle: B
     assert found, said
     one.cli("cp", found[1], str(tmp_path / "back"))
     assert (tmp_path / "back" / "a.txt").read_text() == "from the folder"
+
+
+def test_rm_keeps_results_that_could_not_come_back(idle: Bed, tmp_path: Path) -> None:
+    one, out = idle.sites[0], tmp_path / "out"
+    out.write_text("in the way")
+    script = "mkdir /tmp/run3; echo weights > /tmp/run3/model; mkfifo /tmp/run3/pipe; ln -s run3 /tmp/out"
+    command = ["run", "--rm", "--name", "only-copy", "--results", f"/tmp/out:{out}"]
+    done = one.cli(*command, IMAGE, "--", "sh", "-c", script, check=False)
+    assert done.returncode == 125 and "the deployment stays" in done.stderr
+    one.cli("cp", "only-copy:/tmp/out", str(tmp_path / "again"))
+    assert tree(tmp_path / "again") == {b"model": (stat.S_IFREG | 0o644, b"weights\n")}
+    assert out.read_text() == "in the way"

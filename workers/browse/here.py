@@ -15,18 +15,26 @@ from pathlib import Path
 from typing import Any
 
 from deployments.outside import Command
-from workers.browse import program
+from workers.browse.tree import CHUNK_BYTES
 
-CHUNK_BYTES = program.CHUNK_BYTES
 PIPE_BYTES = 1 << 20
 END_S = 5.0
-PROGRAM = (program.__file__,)
-_ROOMS = str(Path(program.__file__).parents[2])
-# The program for archives needs more than its own file, but no packages.
-KEPT = (
-    "-c",
-    f"import sys; sys.path.insert(0, {_ROOMS!r}); from workers.browse.kept import main; sys.exit(main())",
-)
+_FOLDER = Path(__file__).parent
+_START = "import sys; sys.path.insert(0, {0!r}); from workers.browse.{1} import main; sys.exit(main())"
+PROGRAM, KEPT = (("-c", _START.format(str(_FOLDER.parents[1]), name)) for name in ("program", "kept"))
+_WHOLE = """import sys, types
+for name, text in {0!r}:
+    module = sys.modules[name] = types.ModuleType(name)
+    exec(compile(text, name, "exec"), vars(module))
+sys.exit(module.main())"""
+
+
+def program_text() -> str:
+    """Return the program with its modules as one text, for an interpreter that does not have these files."""
+    names = ("tree", "packer", "unpacker", "program")
+    return _WHOLE.format(
+        [(f"workers.browse.{name}", (_FOLDER / f"{name}.py").read_text(encoding="utf-8")) for name in names]
+    )
 
 
 def request(command: Command, **where: Any) -> str:

@@ -1,21 +1,21 @@
 """Looks at and reads the results of an allocation that has ended, as `program` does with files: they are in an archive.
 
-The document names the `archive`. The names in it are absolute paths without the first slash.
+The document names the `archive`. The names in it are absolute paths without the first slash. `missing` has
+sentences about what the node could not store of the path.
 """
 
 from __future__ import annotations
 
 import os
 import posixpath
-import stat
 import tarfile
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
-from workers.browse.program import FILE, Fault, Output, read_on, run
-from workers.files.archives import BUFFER_BYTES, END, exactly, headers
-
-MODES: Final = {tarfile.DIRTYPE: stat.S_IFDIR, tarfile.SYMTYPE: stat.S_IFLNK}
+from deployments.files.rules.archives import part, stored
+from workers.browse.packer import name_of, read_on
+from workers.browse.program import Output, run
+from workers.browse.tree import FILE, Fault
 
 
 class Kept:
@@ -64,25 +64,8 @@ class Kept:
 
     def packed(self, path: str, top: str) -> Iterator[bytes]:
         """Yield an archive of a file or folder, which is called `top` in it."""
-        wanted, new = os.fsencode(path), os.fsencode(top)
-
-        def rename(name: bytes) -> bytes:
-            if not wanted:
-                return new + b"/" + name
-            rest = name[len(wanted) :]
-            return new + rest if name.startswith(wanted) and rest[:1] in (b"", b"/") else b""
-
-        with open(self.path, "rb", buffering=BUFFER_BYTES) as archive:  # noqa: PTH123
-            for header, size in headers(archive, rename):
-                if not header:
-                    archive.seek(size, os.SEEK_CUR)
-                    continue
-                yield header
-                while size:
-                    data = exactly(archive, min(size, BUFFER_BYTES))
-                    size -= len(data)
-                    yield data
-        yield END
+        with stored(self.path) as archive:
+            yield from part(archive, os.fsencode(path), os.fsencode(top))
 
 
 def _plain(name: str) -> str:
@@ -118,8 +101,10 @@ def work(document: dict[str, Any], out: Output) -> None:
         out.say(_facts(info, posixpath.basename(path)) | {"bytes": size}, read_on(handle, size, path))
     elif act == "pack":
         own, _ = kept.below(path)
-        top = "." if not path or words[0].endswith("/.") else posixpath.basename(path)
+        top = name_of(words[0]) if path else "."
         out.say(own | {"name": top}, kept.packed(path, top))
+        for text in document.get("missing", ()) if own["type"] == "folder" else ():
+            out.leave_out(text)
     else:
         raise Fault("ended", "the allocation has ended, so its files can only be read")
 

@@ -15,10 +15,9 @@ from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import Volume
 from node.selectors import onboarded
+from workers.browse.unpacker import Room
 from workers.volume.limits import most_of
 
-# The number of bytes, and a sentence that says what limits them.
-Room = tuple[int, str]
 RAISE: Final = "delete files, or deploy it again with a larger resources.disk.size"
 
 

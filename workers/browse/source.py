@@ -7,6 +7,7 @@ from pathlib import Path
 
 from django.utils import timezone
 
+from deployments.files.services import results_left
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal
 from workers.browse.here import KEPT, Files, request
@@ -29,7 +30,10 @@ def kept(allocation: Allocation, command: Command) -> Terminal:
     if comes(allocation, timezone.now()):
         detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
     elif path := results_of(allocation):
-        return Files(request(command, archive=str(path)), KEPT)
+        missing = results_left(allocation).lost_below(command.argv[0]) if command.argv else []
+        return Files(request(command, archive=str(path), missing=missing), KEPT)
+    elif lost := results_left(allocation).left_out:
+        detail = f"the results of {allocation} are missing: {'; '.join(lost)}"
     else:
         detail = f"{allocation} has ended and has left no results: its ensemble names them with `results`"
     raise ExecutorError(Cause.GONE, detail)

@@ -320,8 +320,9 @@ class Executor(Protocol):
     def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
 
-        A relative path begins in the execution's working directory. The archive has only the last part of the path.
-        ExecutorError `gone` if there is nothing.
+        A relative path begins in the execution's working directory. The archive has one name at its top. If the path
+        is a link, that is what it leads to. ExecutorError `gone` if there is nothing, and also after the last chunk if
+        some files could not be read.
         """
 
     def run_inside(

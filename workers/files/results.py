@@ -18,11 +18,12 @@ from typing import Final, Self
 
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.services import Left, results_note
+from deployments.files.rules.archives import BUFFER_BYTES, END, Broken, Sieve, gathered, opened, part, stored
+from deployments.files.rules.results import Left
+from deployments.files.services import results_note
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
 from workers.executors.base import Cause, Executor, ExecutorError, State
-from workers.files.archives import BUFFER_BYTES, END, exactly, gathered, headers, opened
 from workers.log.storage import RESULTS, attempt_folder, kept_attempts
 
 logger = logging.getLogger(__name__)
@@ -32,6 +33,8 @@ KEEP_RESULTS: Final = "workers.tasks.streams.keep_results"
 TRIES: Final = 3
 PAUSE_S: Final = 2.0
 LOOK_S: Final = 1.0
+# The engine sends the holes of a file as zeros, which could take days to skip.
+SKIPPED_MAX_BYTES: Final = 128 << 30
 
 
 def results_of(allocation: Allocation) -> Path | None:
@@ -74,32 +77,13 @@ def part_of(results: Path, place: str) -> Iterator[bytes]:
 
     Its first chunk raises KeyError if the results do not have it.
     """
-    return gathered(_part_of(results, place))
-
-
-def _part_of(results: Path, place: str) -> Iterator[bytes]:
     wanted = os.fsencode(posixpath.normpath(f"/{place}").strip("/"))
-    above = wanted.rpartition(b"/")[0]
-    found = False
+    with stored(results) as archive:
+        yield from gathered(part(archive, wanted, wanted.rpartition(b"/")[2]))
 
-    def rename(name: bytes) -> bytes:
-        inside = not wanted or name == wanted or name.startswith(wanted + b"/")
-        return name[len(above) + bool(above) :] if inside else b""
 
-    with results.open("rb", buffering=BUFFER_BYTES) as archive:
-        for header, size in headers(archive, rename):
-            if not header:
-                archive.seek(size, os.SEEK_CUR)
-                continue
-            found = True
-            yield header
-            while size:
-                data = exactly(archive, min(size, BUFFER_BYTES))
-                size -= len(data)
-                yield data
-    if not found:
-        raise KeyError(place)
-    yield END
+class TooMuch(Exception):
+    """The rest of a file or folder is not read."""
 
 
 class Archive:
@@ -114,6 +98,7 @@ class Archive:
         self._alive = alive
         self._looked = 0.0
         self._full = ""
+        self._count = self._missing = self._skipped = 0
 
     def __enter__(self) -> Self:
         return self
@@ -121,13 +106,15 @@ class Archive:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is None:
             self._file.write(END)
+            self._file.flush()
+            os.fsync(self._file.fileno())  # the execution is removed next
         self._file.close()
         if kind is not None:
             self._path.unlink()
 
     def add(self, executor: Executor, execution_id: str, path: str) -> None:
         """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
-        start, size = self._file.tell(), self.size
+        start, size, count = self._file.tell(), self.size, self._count
         for number in range(TRIES):
             try:
                 place, chunks = executor.packed(execution_id, path)
@@ -137,7 +124,7 @@ class Archive:
             except ExecutorError as fault:
                 self._file.seek(start)
                 self._file.truncate()
-                self.size = size
+                self.size, self._count = size, count
                 if not fault.transient or number == TRIES - 1:
                     self.places.append("")
                     self.left_out.append(fault.detail)
@@ -146,29 +133,41 @@ class Archive:
             time.sleep(PAUSE_S)
 
     def _add(self, place: str, chunks: Iterator[bytes]) -> None:
-        missing = 0
-        above = os.fsencode(f"{posixpath.dirname(place).rstrip('/')}/"[1:])
-        try:
-            with opened(chunks) as archive:
-                for header, size in headers(archive, lambda name: above + name):
-                    fits = self._fits(len(header) + size)
-                    missing += not fits
-                    if fits:
-                        self._file.write(header)
-                        self.size += len(header) + size
-                    while size:
-                        data = exactly(archive, min(size, BUFFER_BYTES))
-                        size -= len(data)
-                        if fits:
-                            self._file.write(data)
-        except (EOFError, ValueError) as fault:
-            raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
-        if missing:
-            few = "1 file of {} is" if missing == 1 else f"{missing} files of {{}} are"
+        top = os.fsencode(place.lstrip("/"))
+        self._missing = 0
+        sieve = Sieve(lambda name: top + b"".join(name.partition(b"/")[1:]), fits=self._fits)
+        with opened(chunks) as archive:
+            try:
+                for data in sieve.entries(archive):
+                    self.size += self._file.write(data)
+            except Broken as fault:
+                raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
+            except TooMuch:
+                self.left_out.append(f"the rest of {place} is missing: {self._full}")
+                return
+            try:
+                archive.read()
+            except ExecutorError as fault:  # the entries so far are whole
+                self.left_out.append(fault.detail)
+        if self._missing:
+            few = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
             self.left_out.append(f"{few.format(place)} missing: {self._full}")
 
     def _fits(self, size: int) -> bool:
-        """Say whether there is room for so many bytes."""
+        """Say whether the next entry goes into the archive. Raise TooMuch if it is no use to read on."""
+        self._count += 1
+        if self._count > NUMBERS.results_max_count:
+            self._full = f"results may have {NUMBERS.results_max_count:,} files and folders"
+            raise TooMuch
+        if self._has_room(size):
+            return True
+        self._missing += 1
+        self._skipped += size
+        if self._skipped > SKIPPED_MAX_BYTES:
+            raise TooMuch
+        return False
+
+    def _has_room(self, size: int) -> bool:
         most = NUMBERS.results_max_bytes
         if self.size + size > most:
             self._full = f"results may have {show_bytes(most)}"

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from deployments.files.rules.archives import gathered
 from deployments.files.rules.bundle import digest_of, pieces
 from deployments.files.rules.entries import FILE, FOLDER, LINK, Entry, changes, text_of
 from workers.executors.base import Inside
-from workers.files.archives import gathered
 from workers.files.store import TREE, Store
 
 TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}

@@ -12,6 +12,7 @@ from pathlib import Path
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.rules import states
+from node.workers.rules import on_worker_node
 from workers.log.storage import PREFIX, RESULTS, root
 
 logger = logging.getLogger(__name__)
@@ -49,7 +50,13 @@ def sweep(now: datetime) -> int:
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
-    states_of = dict(Deployment.objects.filter(pk__in=list(folders)).values_list("pk", "status"))
+    rows = Deployment.objects.filter(pk__in=list(folders))
+    states_of = dict(rows.values_list("pk", "status"))
+    # Their results are the only copy until the host node or the orchestrator has fetched them.
+    fetched_from_here = set(
+        (rows if on_worker_node() else rows.exclude(site="")).values_list("pk", flat=True)
+    )
+    late = now.timestamp() - NUMBERS.remote_logs_late_s
     gone = 0
     ended: list[Kept] = []
     results: list[Kept] = []
@@ -60,16 +67,26 @@ def sweep(now: datetime) -> int:
                 gone += 1
         elif states_of[name] in states.TERMINAL:
             ended += _attempts(path)
-            results += _results(path)
+            results += (one for one in _results(path) if name not in fetched_from_here or one.at < late)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         logger.info("removing the results %s", one.path)
         one.path.unlink(missing_ok=True)
     for one in too_much(ended, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
         logger.info("removing the stored log %s", one.path)
-        shutil.rmtree(one.path, ignore_errors=True)
+        _log_remove(one.path)
         gone += 1
     return gone
+
+
+def _log_remove(folder: Path) -> None:
+    """Remove the log of an attempt. Its results have limits of their own, so large logs of others do not cost them."""
+    if not (folder / RESULTS).exists():
+        shutil.rmtree(folder, ignore_errors=True)
+        return
+    for path in list(folder.rglob("*")):
+        if path.name != RESULTS and not path.is_dir():
+            path.unlink(missing_ok=True)
 
 
 def _attempts(folder: Path) -> Iterator[Kept]:

@@ -6,10 +6,12 @@ The archive comes in parts and waits beside its place, so that an interrupted co
 from __future__ import annotations
 
 import base64
+import itertools
 import json
 import logging
+import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any, Protocol
@@ -19,12 +21,15 @@ from django.utils import timezone
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.archives import END, Broken, Sieve, stored
 from deployments.files.rules.entries import PART_BYTES, PATH_MAX
-from deployments.files.services import Left, results_note
+from deployments.files.rules.results import Left
+from deployments.files.services import results_left, results_note
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Share
 from deployments.remote.services.routing import path_at, site_of
 from deployments.rules import states
+from node.machine.rules.quantities import show_bytes
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
@@ -76,7 +81,12 @@ class OfSite:
 
     def find(self) -> Found:
         """Ask what there is."""
-        said = next(self._asks([(0, 0)]))
+        try:
+            said = next(self._asks([(0, 0)]))
+        except Refusal as refusal:
+            if refusal.code != "not_found" or self._peer is None:
+                raise
+            return Found(left_out=("the site that ran it no longer has its results",))
         return Found(
             str(said.get("Version") or ""),
             int(said.get("Bytes") or 0),
@@ -132,7 +142,10 @@ class OfNode:
         return self._pipe(offset)
 
     def note(self, found: Found) -> None:
-        """Do nothing: the other node has written to the same timeline."""
+        """Say what did not come; the other node has written the rest to the same timeline."""
+        if found.left_out:
+            before = results_left(self._allocation)
+            results_note(self._allocation, replace(before, left_out=before.left_out + found.left_out))
 
     def _pipe(self, offset: int) -> Iterator[bytes]:
         told: list[bytes] = []
@@ -188,7 +201,7 @@ def fetch_if_due(allocation_id: str) -> None:
     try:
         demand_room()
         _fetch(row, OfSite(row, site) if site else OfNode(row))
-    except (Refusal, OSError) as fault:
+    except (Refusal, OSError, ValueError, TypeError) as fault:  # the last two for a senseless answer
         logger.info("the results of %s: %s", row.pk, fault)
 
 
@@ -202,20 +215,71 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         return
     folder = attempt_folder(allocation, allocation.attempt)
     folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-    if not found.version or found.size > NUMBERS.results_max_bytes + PART_BYTES:
-        source.note(found)
-        (folder / OVER).touch()
+    if not found.version:
+        _give_up(folder, source, found)
+        return
+    if found.size > NUMBERS.results_max_bytes + PART_BYTES:
+        said = (
+            f"they have {show_bytes(found.size)}, and this site takes {show_bytes(NUMBERS.results_max_bytes)}"
+        )
+        _give_up(folder, source, found, said)
         return
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:
         for data in source.read(found, file.tell()):
+            demand_room()
             file.write(data)
         size = file.tell()
     if size != found.size:
         part.unlink()
         raise Refusal("results_changed", f"{size} of {found.size} bytes came", status=409)
+    try:
+        _sift(part)
+    except Broken as fault:
+        part.unlink()
+        _give_up(folder, source, found, f"they came damaged: {fault}")
+        return
     source.note(found)
     part.replace(folder / RESULTS)
+
+
+def _give_up(folder: Path, source: Source, found: Found, *why: str) -> None:
+    source.note(replace(found, size=0, places=(), left_out=found.left_out + why) if why else found)
+    (folder / OVER).touch()
+
+
+def _sift(path: Path) -> None:
+    """Take everything harmful out of an archive, and put it on the disk for good. Raise Broken.
+
+    Only an archive that has something harmful needs room for a second copy.
+    """
+
+    def harmless() -> Iterator[bytes]:
+        count = itertools.count(1)
+
+        def fits(size: int) -> bool:
+            if next(count) > NUMBERS.results_max_count:
+                raise Broken(f"there are more than {NUMBERS.results_max_count:,} files and folders")
+            return True
+
+        with stored(path) as archive:
+            yield from Sieve(fits=fits).entries(archive)
+        yield END
+
+    with path.open("r+b") as file:
+        if all(file.read(len(data)) == data for data in harmless()):
+            file.truncate(file.tell())
+            os.fsync(file.fileno())
+            return
+    new = path.with_name(".results-sifted")
+    try:
+        with new.open("wb") as sifted:
+            sifted.writelines(harmless())
+            sifted.flush()
+            os.fsync(sifted.fileno())
+        new.replace(path)
+    finally:
+        new.unlink(missing_ok=True)
 
 
 def due(now: datetime) -> list[str]:

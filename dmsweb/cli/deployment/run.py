@@ -7,7 +7,6 @@ import json
 import os
 import threading
 import time
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -26,7 +25,7 @@ from dmsweb.cli.deployment.single import Single, Unclear, variables
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
 from dmsweb.cli.files.ignore import Ignored
 from dmsweb.cli.files.repository import Folder, fetch
-from dmsweb.cli.files.results import Wanted, bring
+from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.stdin import Feeder, comes, has_input
 from dmsweb.cli.files.upload import upload
 
@@ -113,7 +112,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
     "--rm/--keep",
     "remove",
     default=False,
-    help="Delete the deployment and its log at the end; default: keep.",
+    help="Delete the deployment and its log at the end, unless results could not come back; default: keep.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the command keeps running.")
 @click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
@@ -176,6 +175,7 @@ def run(
     try:
         parse(text).required()
         yes = consent(session, text, yes=yes)
+        back = Results(session, wanted) if wanted and not detach else None
         if folder is not None:
             digest, bytes_ = _brought(session, folder)
             size = disk or f"{bytes_ + ROOM_BYTES}B"
@@ -192,7 +192,7 @@ def run(
             session.show(answer, lambda out: out.line(key))
             return
         feeder = Feeder(session, key) if fed else None
-        code = Watch(session, key, timeout, feeder, wanted).to_the_end(remove)
+        code = Watch(session, key, timeout, feeder, back).to_the_end(remove)
     except Refusal as refusal:
         if session.json:
             session.output.json(refusal.problem())
@@ -239,7 +239,7 @@ class Watch:
         key: str,
         timeout_s: float | None,
         feeder: Feeder | None = None,
-        results: Sequence[Wanted] = (),
+        results: Results | None = None,
     ) -> None:
         self.results = results
         self.feeder = feeder
@@ -345,7 +345,7 @@ class Watch:
             self.session.output.problem(
                 {"detail": f"the command did not get all of its standard input: {self.feeder.problem.detail}"}
             )
-        if found and self.results and not bring(self.session, found[0]["id"], self.results):
+        if found and self.results and not self.results.bring(self.key, found[0]["id"]):
             code = code or EXIT_OURS
         self.session.show(answer, lambda out: None)
         for text in missing:
@@ -369,6 +369,12 @@ class Watch:
         return 0 if document["status"] == "Completed" else EXIT_OURS
 
     def _remove(self) -> None:
+        if self.results is not None and not self.results.settled():
+            said = (
+                f"the deployment stays, because it has the only copy of results: {DMS} delete {self.key[:8]}"
+            )
+            self.session.output.log(f"{said} deletes it")
+            return
         try:
             self.session.call("/dms/node/deployment/delete", {"ID": self.key})
         except Refusal as refusal:

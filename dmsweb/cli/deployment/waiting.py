@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from typing import Any
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.show import next_step, tell_placement
@@ -95,7 +97,7 @@ def tell_end(
         next_step(out, document["reasons"])
 
     session.show(answer, people)
-    tell_results(session, document)
+    whole = tell_results(session, document)
     if document.get("timed_out"):
         session.output.log(
             f"still {document['status']} after {timeout:g} s; the deployment continues: {DMS} show {deployment_id[:8]}"
@@ -107,6 +109,8 @@ def tell_end(
             session.output.log(
                 f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} shutdown stops it"
             )
+        session.exit(EXIT_FAILED)
+    if not whole:
         session.exit(EXIT_FAILED)
 
 
@@ -131,10 +135,11 @@ def last_lines(session: Session, document: dict[str, Any]) -> None:
         session.output.log(f"== last lines of {name}\n{text}" if text else f"== {name} has written nothing")
 
 
-def tell_results(session: Session, document: dict[str, Any]) -> None:
-    """Say how to get the results that the allocations of an ended deployment have left."""
+def tell_results(session: Session, document: dict[str, Any]) -> bool:
+    """Say how to get the results that the allocations of an ended deployment have left. False if some are lost."""
     if document["status"] not in TERMINAL:
-        return
+        return True
+    whole = True
     # The newest come first, and each attempt has left its own.
     told: set[str] = set()
     for event in session.pages("/events/", deployment=document["id"], kind="results"):
@@ -143,7 +148,12 @@ def tell_results(session: Session, document: dict[str, Any]) -> None:
         told.add(event["allocation_id"])
         name = event["allocation_id"].rpartition(".")[2]
         for place in filter(None, event["data"]["places"]):
-            session.output.log(f"results: {DMS} cp {document['id'][:8]}/{name}:{place} .")
+            source = shlex.quote(f"{document['id'][:8]}/{name}:{place}")
+            session.output.log(f"results: {DMS} cp {source} .")
+        for text in event["data"]["left_out"]:
+            session.output.log(f"results of {name}: {text}")
+        whole &= not lost(event["data"]["left_out"])
+    return whole
 
 
 def _services(session: Session, deployment_id: str) -> list[dict[str, Any]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -12,8 +11,12 @@ from typing import cast
 import click
 
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.archives import Broken, gathered, sifted
 from dmsweb.cli.common.session import Session, verb
-from workers.browse.program import CHUNK_BYTES, Fault, Tree, packed, unpacked
+from dmsweb.cli.files.results import FROM_WORKLOAD, machine
+from workers.browse.packer import name_of, packed
+from workers.browse.tree import CHUNK_BYTES, Fault
+from workers.browse.unpacker import unpacked
 
 STREAM = "-"
 MESSAGE_BYTES = 1 << 19
@@ -36,7 +39,7 @@ def copy(session: Session, source: str, target: str) -> None:
         )
     try:
         code = _download(session, *there, target) if there else _upload(session, source, *cast(Side, here))
-    except (Fault, OSError) as fault:
+    except (Fault, Broken, OSError) as fault:
         code_of = fault.code if isinstance(fault, Fault) else "copy_failed"
         raise Refusal(code_of, str(fault)) from None
     session.exit(code)
@@ -56,23 +59,36 @@ def _remote(text: str) -> Side | None:
 def _download(session: Session, deployment: str, path: str, target: str) -> int:
     from dmsweb.cli.files.work import Work
 
+    if target == STREAM and sys.stdout.isatty():
+        raise Refusal("invalid_request", "an archive does not belong on a terminal", hint="add `| tar t`")
+    left_out: list[str] = []
     with Work(session, deployment, "pack", path) as work:
         work.end_input()
         facts = work.facts()
-        size = facts["size"] if facts["type"] == "file" else None
-        if target == STREAM:
-            with _progress(session, size) as seen:
-                while chunk := work.read():
-                    seen(len(chunk))
-                    sys.stdout.buffer.write(chunk)
-                sys.stdout.buffer.flush()
-            return work.finish()
-        with _progress(session, size) as seen:
-            # Modes that make a program run as its owner stay behind: the owner is another one here.
-            told = unpacked(_machine(), _absolute(target), work.file(), modes=0o777, seen=seen)
+        try:
+            with _progress(session, facts["size"] if facts["type"] == "file" else None) as seen:
+                if target == STREAM:
+                    for chunk in sifted(iter(work.read, b"")):
+                        seen(len(chunk))
+                        sys.stdout.buffer.write(chunk)
+                    sys.stdout.buffer.flush()
+                    return work.finish()
+                only = "" if name_of(path) == "." else name_of(path)
+                told = unpacked(
+                    machine(),
+                    _absolute(target),
+                    work.file(),
+                    FROM_WORKLOAD,
+                    left_out.append,
+                    only=only,
+                    seen=seen,
+                )
+        except (Fault, Broken):
+            if work.ended:  # the other side says why the archive ends early
+                work.finish()
+            raise
         code = work.finish()
-    _tell(session, told, target)
-    return code
+    return _tell(session, told, target, left_out) or code
 
 
 def _upload(session: Session, source: str, deployment: str, path: str) -> int:
@@ -83,36 +99,23 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     if source == STREAM:
         chunks = iter(lambda: sys.stdin.buffer.read(CHUNK_BYTES), b"")
     else:
-        facts, chunks = packed(_machine(), _absolute(source), left_out.append)
+        facts, chunks = packed(machine(), _absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
     with Work(session, deployment, "unpack", path) as work:
         with _progress(session, size) as seen:
-            for chunk in _gathered(chunks):
-                work.write(chunk)
-                seen(len(chunk))
+            try:
+                for chunk in gathered(chunks, MESSAGE_BYTES):
+                    work.write(chunk)
+                    seen(len(chunk))
+            except Fault:
+                # The other side removes its half of the file.
+                work.end_input()
+                work.finish()
+                raise
             work.end_input()
             told = work.facts()
         code = work.finish()
-    for text in left_out:
-        session.output.log(f"left out: {text}")
-    _tell(session, told, f"{deployment}:{path}")
-    return code or bool(left_out)
-
-
-def _gathered(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Join small chunks, because each message has a price."""
-    held, size = [], 0
-    for chunk in chunks:
-        held.append(chunk)
-        size += len(chunk)
-        if size >= MESSAGE_BYTES:
-            yield b"".join(held)
-            held, size = [], 0
-    yield b"".join(held)
-
-
-def _machine() -> Tree:
-    return Tree(os.open("/", os.O_RDONLY | os.O_DIRECTORY))
+    return _tell(session, told, f"{deployment}:{path}", left_out) or code
 
 
 def _absolute(path: str) -> str:
@@ -135,9 +138,13 @@ def _progress(session: Session, size: int | None) -> Iterator[Callable[[int], No
         yield lambda count: shown.update(task, advance=count)
 
 
-def _tell(session: Session, told: dict[str, int], target: str) -> None:
+def _tell(session: Session, told: dict[str, int], target: str, left_out: list[str]) -> int:
+    """Say what was copied, and return 1 if that was not all."""
+    for text in left_out:
+        session.output.log(f"left out: {text}")
     if session.json:
         session.output.json(told)
-        return
-    files = f"{told['files']} file{'' if told['files'] == 1 else 's'}"
-    session.output.log(f"copied {files} ({told['bytes'] / (1 << 20):,.1f} MiB) to {target}")
+    else:
+        files = f"{told['files']} file{'' if told['files'] == 1 else 's'}"
+        session.output.log(f"copied {files} ({told['bytes'] / (1 << 20):,.1f} MiB) to {target}")
+    return int(bool(left_out))

@@ -2,107 +2,180 @@
 
 from __future__ import annotations
 
-import io
+import os
+import shlex
+import stat
 import subprocess
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Self
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.entries import shown
+from deployments.files.rules.archives import opened
+from deployments.files.rules.entries import leaves
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.upload import patiently
-from workers.files.archives import BUFFER_BYTES, END, Rename, exactly, headers
+from workers.browse.packer import NO_CONTENT
+from workers.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, shown
+from workers.browse.unpacker import Arrival, Rules, Unpacker
 
+# A link that led out of its copy would make the next command that uses its name write or read anywhere.
+FROM_WORKLOAD = Rules(bars_link=leaves, spares_disk=True)
 PAUSE_S = 0.5
+
+
+def machine() -> Tree:
+    """Return the files of this machine."""
+    return Tree(os.open("/", FOLDER))
 
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """A file or folder of the allocation, and the place that it gets here."""
+    """A file or folder of the allocation, and the place that it gets here. `chosen`: the caller has named the place."""
 
     path: str
     here: Path
+    chosen: bool = True
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Read PATH[:HERE]. Without HERE, a relative path is the same on both sides; of others the last name counts."""
         path, _, here = text.partition(":")
         path = path.rstrip("/") or path
-        return cls(
-            path, Path(here or (path.rpartition("/")[2] if path.startswith("/") else path)).expanduser()
-        )
+        same = path.rpartition("/")[2] if path.startswith("/") else path
+        return cls(path, Path(here or same).expanduser(), bool(here))
+
+    def place(self) -> Path:
+        """Return the place without links. Raise Refusal if one leads away from the caller's folder unasked."""
+        found = Path(os.path.realpath(self.here))
+        plain = Path(os.path.abspath(self.here))  # noqa: PTH100 - resolve() follows links
+        if not self.chosen and found != plain and not found.is_relative_to(Path.cwd()):
+            raise Refusal(
+                "link_in_the_way",
+                f"{self.here} leads through a link to {shown(str(found))}",
+                hint=f"remove the link, or name the place: --results {self.path}:PLACE",
+            )
+        return found
 
 
-def bring(session: Session, allocation: str, results: Sequence[Wanted]) -> bool:
-    """Unpack the results of an ended allocation. Return whether all have come; the others are named."""
-    missing: list[str] = []
-    for one in results:
-        try:
-            patiently(partial(_bring, session, allocation, one))
-        except Refusal as refusal:
-            missing.append(f"{one.path} did not come back: {refusal.detail}")
-        except OSError as fault:
-            missing.append(f"{one.path} did not come back: {fault}")
-    # The timeline says what the node could not store.
-    events = session.pages("/events/", allocation=allocation, kind="results")
-    missing += events[0]["data"]["left_out"] if events else []
-    for text in missing:
-        session.output.problem({"detail": text})
-    return not missing
+class Results:
+    """The results of one run. It is made before the run, and notes which files lie at their places then.
+
+    A file that somebody changes or adds there meanwhile may be the only copy of their work, so it is not replaced.
+    """
+
+    def __init__(self, session: Session, wanted: Sequence[Wanted]) -> None:
+        self._wanted = wanted
+        # The site has something that this machine has not got.
+        self._stayed = False
+        self._session = session
+        self._problems: list[str] = []
+        self._before = {_version(name, status) for one in wanted for name, status in _files(one.place())}
+        self._untouched = {(name, size, changed // NS) for name, _, size, changed in self._before}
+
+    def bring(self, deployment: str, allocation: str) -> bool:
+        """Unpack the results of an ended allocation. Return whether all have come; the others are named."""
+        for one in self._wanted:
+            try:
+                patiently(partial(self._bring, allocation, one, deployment[:8]))
+            except (Refusal, Fault, OSError) as fault:
+                said = fault.detail if isinstance(fault, Refusal) else str(fault)
+                self._problems.append(f"{one.path} did not come back: {said}")
+                self._stayed |= not isinstance(fault, Refusal) or fault.code != "no_results"
+        # The timeline says what the node could not store.
+        events = self._session.pages("/events/", allocation=allocation, kind="results")
+        self._problems += events[0]["data"]["left_out"] if events else []
+        for text in dict.fromkeys(self._problems):
+            self._session.output.problem({"detail": text})
+        for place in filter(None, events[0]["data"]["places"] if events and self._stayed else ()):
+            self._session.output.log(
+                f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
+            )
+        return not self._problems
+
+    def settled(self) -> bool:
+        """Say whether the site's copy may be deleted. Wait until the one here is on the disk."""
+        places = [str(one.here.absolute()) for one in self._wanted if one.here.exists()]
+        if places and not self._stayed:
+            with suppress(FileNotFoundError):  # a machine without `sync`
+                return not subprocess.run(["sync", "-f", *places], check=False).returncode
+        return not self._stayed
+
+    def _bring(self, allocation: str, one: Wanted, mark: str) -> None:
+        place = one.place()
+        place.parent.mkdir(parents=True, exist_ok=True)
+        rules = replace(FROM_WORKLOAD, names=partial(self._name, mark), replaces_links=True)
+        with (
+            Progress(self._session.output, f"fetching {one.path}") as progress,
+            _opened(self._session, allocation, one.path) as answer,
+            Tree(os.open(place.parent, FOLDER)) as above,
+        ):
+            Unpacker(above.root, place.name, rules, self._leave_out).unpack(
+                opened(_chunks(answer)), progress.add
+            )
+
+    def _leave_out(self, text: str) -> None:
+        if text.endswith(NO_CONTENT):
+            self._session.output.log(f"left out: {text}")
+        else:
+            self._problems.append(f"left out: {text}")
+            self._stayed = True
+
+    def _name(self, mark: str, arrival: Arrival) -> str:
+        """Return the name of a result: another one if the file in its place has changed since the run began."""
+        new = os.lstat(arrival.new, dir_fd=arrival.folder)
+        name, there = arrival.name, None
+        with suppress(FileNotFoundError):
+            there = os.lstat(name, dir_fd=arrival.folder)
+        is_new = there and stat.S_ISREG(there.st_mode) and _version(name, there) not in self._before
+        if there and is_new and _differ(arrival, new, there):
+            if (name, new.st_size, new.st_mtime_ns // NS) in self._untouched:
+                # It went there with the upload, and only the caller has changed it.
+                self._session.output.log(f"{shown(arrival.path)} has changed here meanwhile and stays")
+                return ""
+            name = f"{name}.{mark}"
+            self._problems.append(
+                f"{shown(arrival.path)} has changed here meanwhile and stays; the result is {shown(name)} beside it"
+            )
+        # Another path of the results, or another try, may bring it again.
+        self._before.add(_version(name, new))
+        return name
 
 
-def _bring(session: Session, allocation: str, one: Wanted) -> None:
-    """Unpack one file or folder with `tar`, which writes a hundred thousand files in seconds."""
-    here = one.here.absolute()
-    is_folder = False
+def _version(name: str, status: os.stat_result) -> tuple[str, int, int, int]:
+    return name, status.st_ino, status.st_size, status.st_mtime_ns
 
-    def rename(name: bytes) -> bytes:
-        nonlocal is_folder
-        first, slash, rest = name.partition(b"/")
-        is_folder = is_folder or bool(slash)
-        return (rest or b"./") if is_folder else here.name.encode("utf-8", "surrogateescape")
 
-    with Progress(session.output, f"fetching {one.path}") as progress:
-        with io.BufferedReader(_opened(session, allocation, one.path), BUFFER_BYTES) as archive:
-            entries = headers(archive, in_order(rename), rename)
-            entry = next(entries, None)  # says whether it is a folder
-            folder = here if is_folder else here.parent
-            folder.mkdir(parents=True, exist_ok=True)
-            command = ["tar", "-x", "-p", "--no-same-owner", "-f", "-", "-C", str(folder)]
-            with subprocess.Popen(
-                command,
-                stdin=subprocess.PIPE,
-                stderr=subprocess.PIPE,
-                bufsize=BUFFER_BYTES,
-                pipesize=BUFFER_BYTES,
-            ) as tar:
-                assert tar.stdin and tar.stderr
-                try:
-                    while entry is not None:
-                        header, size = entry
-                        tar.stdin.write(header)
-                        progress.add(size)
-                        while size:
-                            data = exactly(archive, min(size, BUFFER_BYTES))
-                            size -= len(data)
-                            tar.stdin.write(data)
-                        entry = next(entries, None)
-                    tar.stdin.write(END)
-                    tar.stdin.close()
-                except BrokenPipeError:
-                    pass  # it has ended, and says why
-                except (EOFError, HTTPException, OSError):
-                    tar.kill()
-                    raise Refusal("connection_lost", "the site broke off before the end") from None
-                said = tar.stderr.read().decode(errors="replace").strip()
-        if tar.returncode:
-            raise Refusal("not_written", said or f"tar ended with exit code {tar.returncode}")
+def _files(place: Path) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the name and the facts of each file at or below a place."""
+    with suppress(OSError):
+        yield place.name, place.lstat()
+    for folder, _, names in os.walk(place):
+        for name in names:
+            with suppress(OSError):
+                yield name, Path(folder, name).lstat()
+
+
+def _differ(arrival: Arrival, new: os.stat_result, there: os.stat_result) -> bool:
+    if not stat.S_ISREG(new.st_mode) or new.st_size != there.st_size:
+        return True
+    opener = partial(os.open, dir_fd=arrival.folder)
+    with open(arrival.new, "rb", opener=opener) as one, open(arrival.name, "rb", opener=opener) as other:
+        return any(data != other.read(CHUNK_BYTES) for data in iter(partial(one.read, CHUNK_BYTES), b""))
+
+
+def _chunks(answer: HTTPResponse) -> Iterator[bytes]:
+    try:
+        yield from iter(partial(answer.read, CHUNK_BYTES), b"")
+    except (HTTPException, OSError):
+        raise Refusal("connection_lost", "the site broke off before the end") from None
 
 
 def _opened(session: Session, allocation: str, path: str) -> HTTPResponse:
@@ -118,26 +191,3 @@ def _opened(session: Session, allocation: str, path: str) -> HTTPResponse:
                 session.output.log(refusal.detail)
                 waits = True
         time.sleep(PAUSE_S)
-
-
-def in_order(rename: Rename) -> Rename:
-    """Refuse entries that do not lie in a folder that the archive has listed before them.
-
-    `tar` makes a real folder where the archive has one. Without that, it would follow a link that lies there already,
-    out of the folder that gets the results.
-    """
-    above: list[bytes] = []
-
-    def checked(name: bytes) -> bytes:
-        new = rename(name)
-        inside = new.rstrip(b"/")
-        folder = inside.rpartition(b"/")[0]
-        while above and above[-1] != folder:
-            above.pop()
-        if folder and not above:
-            raise Refusal("broken_archive", f"the archive has {shown(new)}, but not its folder")
-        if new.endswith(b"/") and inside != b".":
-            above.append(inside)
-        return new
-
-    return checked

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections import deque
 from contextlib import ExitStack
-from io import BufferedReader, RawIOBase
+from io import BufferedReader
 from typing import Any, Self
 
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
@@ -13,13 +13,13 @@ from websockets.sync.client import connect
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.archives import opened
 from dmsweb.cli.common.client import Answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.deployment.terminal import FIRST_WINDOW_BYTES, way_to
 
 FACTS_MAX_BYTES = 1 << 20
-FILE_BUFFER_BYTES = 1 << 18
 
 
 class Work:
@@ -56,6 +56,11 @@ class Work:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
+    @property
+    def ended(self) -> bool:
+        """Whether the other side has ended its work."""
+        return self._code is not None
+
     def facts(self) -> dict[str, Any]:
         """Return the first line of the output. Raise Refusal if it says that the work is not possible."""
         line = b""
@@ -74,7 +79,7 @@ class Work:
 
     def file(self) -> BufferedReader:
         """Return the rest of the output as a file."""
-        return BufferedReader(_Rest(self), FILE_BUFFER_BYTES)
+        return opened(iter(self.read, b""))
 
     def read(self) -> bytes:
         """Return the next chunk of the output; nothing at the end."""
@@ -122,7 +127,7 @@ class Work:
             ) from None
         if isinstance(message, bytes):
             if self._stream == "stderr":
-                self._said += message
+                self._said += message[: FACTS_MAX_BYTES - len(self._said)]
             else:
                 self._output.append(message)
             return
@@ -137,24 +142,3 @@ class Work:
             self._on_the_way -= int(document["taken"])
         elif "exit" in document:
             self._code = int(document["exit"])
-
-
-class _Rest(RawIOBase):
-    """The output of a work as an unbuffered file."""
-
-    def __init__(self, work: Work) -> None:
-        self._work = work
-        self._left = memoryview(b"")
-
-    def readable(self) -> bool:
-        """Say that this file can be read; a raw file cannot unless it says so."""
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        """Fill the buffer with what is there, and wait only if there is nothing."""
-        if not self._left:
-            self._left = memoryview(self._work.read())
-        part = self._left[: len(buffer)]
-        buffer[: len(part)] = part
-        self._left = self._left[len(part) :]
-        return len(part)

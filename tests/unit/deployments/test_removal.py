@@ -138,6 +138,25 @@ def test_folders_of_nobody_are_swept(site: Site) -> None:
     assert not (root() / ended.pk / "here.one" / "attempt-1").exists()
 
 
+def test_results_outlast_large_logs_and_wait_for_their_orchestrator(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shutil.rmtree(root(), ignore_errors=True)
+    monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 1)
+    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1_500)
+    own, job = (finished(site, site.alice).pk for _ in range(2))
+    Deployment.objects.filter(pk=job).update(site="did:key:orchestrator")
+    folders = [root() / key / "here.one" / "attempt-1" for key in (own, job)]
+    for folder, size in zip(folders, (1_000, 2_000), strict=True):
+        folder.mkdir(parents=True)
+        (folder / "stdout.log").write_text("too long\n")
+        (folder / RESULTS).write_bytes(bytes(size))
+    sweep(timezone.now())
+    assert [[path.name for path in folder.iterdir()] for folder in folders] == [[RESULTS], [RESULTS]]
+    sweep(timezone.now() + timedelta(days=2))
+    assert not (folders[1] / RESULTS).exists()
+
+
 def test_large_results_go_before_any_log(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.rmtree(root(), ignore_errors=True)
     monkeypatch.setitem(NUMBERS.__dict__, "log_kept_max_bytes", 100)

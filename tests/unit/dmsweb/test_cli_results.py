@@ -1,9 +1,9 @@
-"""Results that come back to the caller's machine: they stay in their folder, whatever the archive says."""
+"""Results that come back to the caller's machine: they stay in their folder, and replace nobody's only copy."""
 
 from __future__ import annotations
 
 import io
-import tarfile
+import os
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +11,8 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.files.results import Wanted, bring
+from dmsweb.cli.files.results import Results, Wanted
+from tests.support.archives import TIME, archive_of
 
 
 class Played:
@@ -19,18 +20,9 @@ class Played:
 
     output = Output()
 
-    def __init__(self, *names: str) -> None:
+    def __init__(self, *entries: str) -> None:
         self.client = self
-        made = io.BytesIO()
-        with tarfile.open(fileobj=made, mode="w") as tar:
-            for name in names:
-                entry = tarfile.TarInfo(name.partition(">")[0].rstrip("/"))
-                entry.type = tarfile.DIRTYPE if name.endswith("/") else tarfile.REGTYPE
-                entry.mode = 0o4755
-                if ">" in name:
-                    entry.type, entry.linkname = tarfile.SYMTYPE, name.partition(">")[2]
-                tar.addfile(entry)
-        self.data = made.getvalue()
+        self.data = archive_of(*entries).read()
 
     def carry(self, path: str, *, params: dict[str, str]) -> io.BytesIO:
         if params["file"] == "none":
@@ -41,30 +33,83 @@ class Played:
         return []
 
 
-def test_nothing_is_written_through_a_link(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    outside, here = tmp_path / "outside", tmp_path / "here"
-    outside.mkdir()
-    wanted = [Wanted("out", here)]
-    session: Any = Played("out/", "out/a", f"out/link>{outside}")
-    assert bring(session, "x", wanted)
-    assert (here / "link").is_symlink() and (here / "a").stat().st_mode & 0o7777 == 0o755
-    # The link lies there now.
-    session = Played("out/", "out/link/f")
-    assert not bring(session, "x", wanted)
-    assert "'link/f', but not its folder" in capfd.readouterr().err
-    assert bring(Played("out/", "out/link/", "out/link/f"), "x", wanted)  # type: ignore[arg-type]
-    assert (here / "link" / "f").is_file() and not (here / "link").is_symlink()
-    assert not bring(Played("out/", "out/../f"), "x", wanted)  # type: ignore[arg-type]
-    assert not list(outside.iterdir()) and not (tmp_path / "f").exists()
+def awaited(wanted: str, *entries: str) -> Results:
+    session: Any = Played(*entries)
+    return Results(session, [Wanted.parse(wanted)])
 
 
-def test_a_file_gets_its_new_name_and_what_is_missing_is_said(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    session: Any = Played("model.bin")
-    assert bring(session, "x", [Wanted.parse(f"/srv/model.bin:{tmp_path}/new/m")])
-    assert (tmp_path / "new" / "m").is_file()
-    assert not bring(session, "x", [Wanted("none", tmp_path)])
+def brought(results: Results) -> tuple[bool, bool]:
+    """Return whether all has come, and whether the site's copy may go."""
+    return results.bring("0123abcd", "x"), results.settled()
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "project").mkdir()
+    (tmp_path / "outside").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+
+
+@pytest.mark.parametrize(
+    "entries", [["out>../outside"], ["out/", "out/link>../../outside"], ["out/", "out/link>/"]]
+)
+def test_a_link_that_leads_out_stays_behind(entries: list[str], capfd: pytest.CaptureFixture[str]) -> None:
+    assert brought(awaited("out", *entries)) == (False, False)
+    assert "leads out of the folder" in capfd.readouterr().err
+    assert not [path for path in Path().rglob("*") if path.is_symlink()]
+
+
+def test_nothing_is_written_through_a_link_that_lies_there(tmp_path: Path) -> None:
+    Path("out").mkdir()
+    for name in ("link", "file"):
+        Path("out", name).symlink_to(tmp_path / "outside")
+    assert brought(awaited("out", "out/", "out/link/f", "out/file")) == (True, True)
+    assert brought(awaited("out", "out/", "out/../f")) == (False, False)
+    Path("way").symlink_to(tmp_path / "outside")
+    for wanted in ("/way", "way/out"):
+        with pytest.raises(Refusal, match="through a link"):
+            awaited(wanted)
+    assert not list((tmp_path / "outside").iterdir())
+    assert brought(awaited("out:way", "out/", "out/f")) == (True, True)
+    assert (tmp_path / "outside" / "f").is_file()
+
+
+def test_devices_pipes_and_setuid_bits_stay_behind(capfd: pytest.CaptureFixture[str]) -> None:
+    assert brought(awaited("out", "out/", "out/a", "out/null:c", "out/\x1b]0;x\ndms:p")) == (True, True)
+    assert [(path.name, path.stat().st_mode & 0o7777) for path in Path("out").iterdir()] == [("a", 0o755)]
+    assert capfd.readouterr().err.splitlines() == [
+        "left out: out/null is no file, folder or link",
+        r"left out: 'out/\x1b]0;x\ndms' is no file, folder or link",
+    ]
+
+
+def test_a_file_that_has_changed_meanwhile_stays(capfd: pytest.CaptureFixture[str]) -> None:
+    Path("out").mkdir()
+    for name in ("old", "edited", "uploaded"):
+        Path("out", name).write_text("before")
+    os.utime("out/uploaded", (TIME, TIME))
+    names = ("old=result", "edited=result", "added=result", "same=result", "uploaded=before")
+    results = awaited("out", "out/", *(f"out/{name}" for name in names))
+    for name in ("edited", "added", "uploaded"):
+        Path("out", name).write_text("my work")
+    Path("out/same").write_text("result")
+    assert brought(results) == (False, True)
+    assert {path.name: path.read_text() for path in Path("out").iterdir()} == {
+        **dict.fromkeys(("edited", "added", "uploaded"), "my work"),
+        **dict.fromkeys(("old", "same", "edited.0123abcd", "added.0123abcd"), "result"),
+    }
+    assert "out/edited has changed here meanwhile and stays" in capfd.readouterr().err
+
+
+def test_results_that_find_a_file_in_their_way_stay_on_the_site() -> None:
+    Path("out").write_text("in the way")
+    assert brought(awaited("out", "out/", "out/model=weights")) == (False, False)
+    assert Path("out").read_text() == "in the way"
+
+
+def test_a_file_gets_its_new_name_and_what_is_missing_is_said(capfd: pytest.CaptureFixture[str]) -> None:
+    assert brought(awaited("/srv/model.bin:new/m", "model.bin")) == (True, True)
+    assert Path("new/m").stat().st_mtime == TIME
+    assert brought(awaited("none")) == (False, True)
     assert "none did not come back: it was not there" in capfd.readouterr().err
-    assert Wanted.parse("/srv/out/") == Wanted("/srv/out", Path("out"))
-    assert Wanted.parse("a/out") == Wanted("a/out", Path("a/out"))
+    assert [Wanted.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]

@@ -7,6 +7,7 @@ import json
 import os
 import stat
 import subprocess
+import sys
 import tarfile
 import threading
 from pathlib import Path
@@ -16,12 +17,20 @@ import pytest
 
 from deployments.browse.rules import picture, table, text
 from deployments.outside import Command
-from workers.browse.here import KEPT, Files, request
-from workers.browse.program import Fault, Tree, Unpacker, look, packed, unpacked
+from workers.browse.here import KEPT, Files, program_text, request
+from workers.browse.packer import packed
+from workers.browse.program import look
+from workers.browse.tree import Fault, Tree
+from workers.browse.unpacker import Rules
+from workers.browse.unpacker import unpacked as unpacked_by
 
 
 def tree(root: Path) -> Tree:
     return Tree(os.open(root, os.O_RDONLY | os.O_DIRECTORY))
+
+
+def unpacked(root: Tree, path: str, archive: io.BytesIO, **rules: Any) -> dict[str, int]:
+    return unpacked_by(root, path, archive, Rules(**rules), pytest.fail)
 
 
 def facts(root: Path) -> dict[str, Any]:
@@ -30,8 +39,7 @@ def facts(root: Path) -> dict[str, Any]:
     for path in sorted(root.rglob("*")):
         status = path.lstat()
         held: Any = path.readlink() if path.is_symlink() else path.read_bytes() if path.is_file() else None
-        changed = 0 if path.is_symlink() else int(status.st_mtime)
-        found[str(path.relative_to(root))] = (status.st_mode, held, changed)
+        found[str(path.relative_to(root))] = (status.st_mode, held, status.st_mtime_ns)
     return found
 
 
@@ -69,7 +77,9 @@ def test_a_copy_is_exact_and_other_programs_can_read_it(folder: Path, tmp_path: 
     (tmp_path / "theirs").mkdir()
     subprocess.run(["tar", "xp", "-C", tmp_path / "theirs"], input=archive, check=True)
     assert facts(tmp_path / "theirs" / "there") == facts(folder)
-    made = subprocess.run(["tar", "c", "-C", tmp_path, "there"], capture_output=True, check=True).stdout
+    made = subprocess.run(
+        ["tar", "c", "--posix", "-C", tmp_path, "there"], capture_output=True, check=True
+    ).stdout
     # A name that does not exist replaces the first one.
     unpacked(tree(tmp_path), "/other", io.BytesIO(made))
     assert facts(tmp_path / "other") == facts(folder)
@@ -124,9 +134,8 @@ def archive_of(*entries: tuple[str, str, str]) -> io.BytesIO:
 def test_an_archive_cannot_leave_its_folder(tmp_path: Path, entries: list[tuple[str, str, str]]) -> None:
     (tmp_path / "outside").write_text("as it was")
     (tmp_path / "in").mkdir()
-    handle = os.open(tmp_path / "in", os.O_RDONLY | os.O_DIRECTORY)
     with pytest.raises(Fault):
-        Unpacker(handle).unpack(archive_of(*entries))
+        unpacked(tree(tmp_path), "/in", archive_of(*entries))
     assert sorted(path.name for path in tmp_path.iterdir()) == ["in", "outside"]
     assert [path.name for path in (tmp_path / "in").iterdir() if not path.is_symlink()] == []
 
@@ -146,9 +155,28 @@ def test_a_file_is_replaced_as_a_whole_and_a_broken_archive_is_told(tmp_path: Pa
     assert sorted(path.name for path in tmp_path.iterdir()) == ["elsewhere", "kept", "link"]
     with pytest.raises(Fault, match="kept does not fit: there is room for 5,004 bytes"):
         unpacked(tree(tmp_path), "/", io.BytesIO(whole), room=(5_004, "there is room for 5,004 bytes"))
-    told = unpacked(tree(tmp_path), "/", io.BytesIO(whole), modes=0o777)
+    told = unpacked(tree(tmp_path), "/", io.BytesIO(whole))
     assert told == {"files": 2, "bytes": 5_005}
     assert stat.S_IMODE((tmp_path / "kept").stat().st_mode) == 0o755
+
+
+def test_a_file_that_shrinks_while_it_is_copied_replaces_nothing(tmp_path: Path) -> None:
+    (tmp_path / "source").write_bytes(os.urandom(2_000_000))
+    (tmp_path / "target").write_text("the only copy")
+    _, chunks = packed(tree(tmp_path), "/source", pytest.fail)
+    sent = [next(chunks), next(chunks)]
+    os.truncate(tmp_path / "source", 0)
+    with pytest.raises(Fault, match="became shorter"):
+        sent.extend(chunks)
+    with pytest.raises(Fault, match="broken"):
+        unpacked(tree(tmp_path), "/target", io.BytesIO(b"".join(sent)))
+    assert (tmp_path / "target").read_text() == "the only copy"
+
+
+def test_the_text_of_the_program_runs_without_its_files(folder: Path) -> None:
+    argument = request(Command(files="look", argv=("/run.sh", "0", "0")), root=str(folder))
+    line = [sys.executable, "-I", "-S", "-c", program_text(), argument]
+    assert json.loads(subprocess.run(line, capture_output=True, check=True, cwd="/").stdout)["size"] == 10
 
 
 def ask(root: Path, act: str, *words: str, data: bytes = b"") -> tuple[bytes, bytes, int]:
@@ -204,6 +232,9 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
     assert kept("read", "/there/deep", "0", "0")[0]["error"]["code"] == "not_a_file"
     assert kept("look", "/the", "0", "0")[0]["error"]["code"] == "not_found"
     assert kept("delete", "/there")[0]["error"]["code"] == "ended"
+    # Only the first name of a file has its content in the archive.
+    unpacked(tree(tmp_path), "/alone", io.BytesIO(kept("pack", "/there/secret")[1]))
+    assert (tmp_path / "alone").read_bytes() == (folder / "secret").read_bytes()
     for path, name in (("/there", "back"), ("/there/.", "again")):
         told, archive = kept("pack", path)
         assert told["type"] == "folder"

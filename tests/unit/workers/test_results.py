@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,9 +16,11 @@ from hypothesis import strategies as st
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.archives import END, Sieve, opened
+from deployments.files.rules.results import Left
 from deployments.models import Allocation
 from workers.executors.base import Cause, ExecutorError
-from workers.files.archives import END, exactly, headers, opened, written
+from workers.executors.process import archive as sandbox
 from workers.files.results import Archive, part_of
 from workers.remote import results as remote
 from workers.remote.results import Found
@@ -42,18 +45,15 @@ def packed(entries: list[tarfile.TarInfo], form: int) -> bytes:
     PATHS,
 )
 def test_only_the_names_change(found: list[tuple[str, bytes]], form: int, folder: str) -> None:
-    entries = []
+    entries = [tarfile.TarInfo("first")]
     for number, (path, kind) in enumerate(found):
         entry = tarfile.TarInfo(path)
         entry.type, entry.mode, entry.mtime, entry.uid = kind, 0o640 + number, 1_700_000_000 + number, number
         entry.size = 700 * number if kind == tarfile.REGTYPE else 0
-        entry.linkname = found[0][0] if kind == tarfile.LNKTYPE else ""
+        entry.linkname = "first" if kind == tarfile.LNKTYPE else ""
         entries.append(entry)
     above = f"{folder}/".encode()
-    data = b""
-    with opened([packed(entries, form)]) as archive:
-        for header, size in headers(archive, lambda name: above + name):
-            data += header + exactly(archive, size)
+    data = b"".join(Sieve(lambda name: above + name).entries(opened([packed(entries, form)])))
     with tarfile.open(fileobj=io.BytesIO(data + END), encoding="utf-8") as tar:
         seen = list(tar)
     assert [one.name for one in seen] == [f"{folder}/{one.name}" for one in entries]
@@ -69,7 +69,7 @@ def test_only_the_names_change(found: list[tuple[str, bytes]], form: int, folder
 
 
 class Played:
-    """An executor with a folder. It does not answer the first time."""
+    """An executor with the folder of a sandbox. It does not answer the first time."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -79,38 +79,79 @@ class Played:
         self.asked += 1
         if self.asked == 1:
             raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
-        place = self.folder / path
-        if not place.exists():
-            raise ExecutorError(Cause.GONE, f"there is no /app/{path}")
-        return f"/app/{path}", written(place, place.name)
+        return sandbox.packed(cast(Any, SimpleNamespace(path=self.folder)), path)
 
 
 def test_what_does_not_fit_is_left_out_and_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
     monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
     monkeypatch.setitem(NUMBERS.__dict__, "home_min_free_bytes", 0)
-    inside = tmp_path / "inside"
+    inside = tmp_path / "work"
     (inside / "out" / "empty").mkdir(parents=True)
     (inside / "out" / "large").write_bytes(b"x" * 20_000)
     (inside / "out" / "small").write_bytes(b"small")
     (inside / "model").write_bytes(b"model")
-    executor: Any = Played(inside)
+    executor: Any = Played(tmp_path)
     with Archive(tmp_path / "results.tar", lambda text: None) as archive:
         for path in ("out", "none", "model"):
             archive.add(executor, "execution", path)
-    assert archive.places == ["/app/out", "", "/app/model"]
+    assert archive.places == ["/work/out", "", "/work/model"]
     assert archive.left_out == [
-        "1 file of /app/out is missing: results may have 9.76 KiB",
-        "there is no /app/none",
+        "1 file of /work/out is missing: results may have 9.76 KiB",
+        "there is no /work/none, or it is outside of /work",
     ]
     with tarfile.open(tmp_path / "results.tar") as tar:
-        assert tar.getnames() == ["app/out", "app/out/empty", "app/out/small", "app/model"]
-    part = b"".join(part_of(tmp_path / "results.tar", "/app/out"))
+        assert tar.getnames() == ["work/out", "work/out/empty", "work/out/small", "work/model"]
+    part = b"".join(part_of(tmp_path / "results.tar", "/work/out"))
     with tarfile.open(fileobj=io.BytesIO(part)) as tar:
         assert tar.getnames() == ["out", "out/empty", "out/small"]
         assert tar.extractfile("out/small").read() == b"small"  # type: ignore[union-attr]
     with pytest.raises(KeyError):
-        next(part_of(tmp_path / "results.tar", "/app/ou"))
+        next(part_of(tmp_path / "results.tar", "/work/ou"))
+
+
+@pytest.fixture
+def work(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The working folder of a sandbox."""
+    monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
+    (tmp_path / "work" / "run3").mkdir(parents=True)
+    return tmp_path / "work"
+
+
+def stored(work: Path, *paths: str) -> tuple[list[str], list[str]]:
+    """Return the names in the archive of these results, and what is missing."""
+    with Archive(work.parent / "results.tar", lambda text: None) as archive:
+        for path in paths:
+            archive.add(cast(Any, Played(work.parent)), "execution", path)
+    with tarfile.open(work.parent / "results.tar") as tar:
+        return tar.getnames(), archive.left_out
+
+
+def test_a_result_that_is_a_link_has_the_content_behind_it(work: Path) -> None:
+    (work / "run3" / "model").write_text("weights")
+    os.mkfifo(work / "run3" / "pipe")
+    (work.parent / "state").write_text("of the node")
+    for name, to in (("out", "/work/run3"), ("up", "../state"), ("top", "/")):
+        (work / name).symlink_to(to)
+    names, left_out = stored(work, "out", "up", "top")
+    assert names == ["work/out", "work/out/model"]
+    assert [text.partition(",")[0] for text in left_out] == ["there is no /work/up", "there is no /work/top"]
+
+
+def test_the_number_of_results_is_bounded(work: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "results_max_count", 3)
+    for name in "abcd":
+        (work / "run3" / name).touch()
+    names, left_out = stored(work, "run3")
+    assert len(names) == 3
+    assert left_out == ["the rest of /work/run3 is missing: results may have 3 files and folders"]
+
+
+def test_a_copy_hears_only_of_the_losses_in_its_folder() -> None:
+    said = "1 file of /work/out is missing: the disk of the node is full"
+    left = Left(1, ("/work/out", "/work/logs", ""), (said, "there is no /work/none"))
+    assert [left.lost_below(path) for path in ("/", "work/out/", "/work/out/sub")] == [[said]] * 3
+    assert left.lost_below("/work/logs") == []
 
 
 class There:
@@ -122,11 +163,11 @@ class There:
         self.noted: list[Found] = []
 
     def find(self) -> Found:
-        return Found("17", len(self.data), ("/app/out",))
+        return Found("17", len(self.data), ("/work/out",))
 
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
         self.asked.append(offset)
-        yield self.data[offset : offset + 4]
+        yield self.data[offset : offset + 512]
         if len(self.asked) < 3:
             raise Refusal("unreachable", "the connection broke", status=503)
 
@@ -136,11 +177,11 @@ class There:
 
 def test_an_interrupted_copy_continues(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "attempt_folder", lambda allocation, attempt: tmp_path)
-    there, row = There(b"0123456789"), cast(Allocation, SimpleNamespace(attempt=1))
+    there, row = There(tarfile.TarInfo("out").tobuf() + END), cast(Allocation, SimpleNamespace(attempt=1))
     for _ in range(2):
         with pytest.raises(Refusal, match="broke"):
             remote._fetch(row, there)
         assert not (tmp_path / "results.tar").exists()
     remote._fetch(row, there)
     assert there.noted == [there.find()]
-    assert there.asked == [0, 4, 8] and (tmp_path / "results.tar").read_bytes() == there.data
+    assert there.asked == [0, 512, 1024] and (tmp_path / "results.tar").read_bytes() == there.data

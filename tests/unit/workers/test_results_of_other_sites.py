@@ -13,10 +13,13 @@ from asgiref.sync import async_to_sync
 from django.db import connection
 from django.utils import timezone
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.files.services import results_left
 from deployments.files.views import results_answer
 from deployments.models import Allocation
 from node.actors.rules.envelope import Envelope
+from tests.support.archives import archive_of
 from tests.unit.workers.test_of_other_sites import Provider, here, row, there
 from workers.log.storage import RESULTS, attempt_folder
 from workers.remote.results import fetch_if_due
@@ -37,17 +40,19 @@ def archive_with(content: bytes) -> bytes:
 @pytest.fixture
 def ended(row: Allocation, there: Provider) -> Allocation:
     """The second attempt of an allocation has ended on the other site, and has left the file `out`."""
-    archive = archive_with(b"learned")
+    offer(there, archive_with(b"learned"))
+    row.spec, row.status, row.attempt, row.ended_at = {"results": ["out"]}, "failed", 2, timezone.now()
+    row.save()
+    return row
 
+
+def offer(there: Provider, archive: bytes) -> None:
     def answer(envelope: Envelope) -> dict[str, Any]:
         asked: Any = envelope.payload()
         data = base64.b64encode(archive[asked["Offset"] :][: asked["Bytes"]]).decode()
         return {"Version": "1", "Bytes": len(archive), "Data": data, "Places": ["/work/out"]}
 
     there.answer = answer
-    row.spec, row.status, row.attempt, row.ended_at = {"results": ["out"]}, "failed", 2, timezone.now()
-    row.save()
-    return row
 
 
 def read(allocation: Allocation) -> bytes | str:
@@ -97,3 +102,27 @@ def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> Non
     assert read(ended) == "results_awaited"
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
+
+
+def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: Provider) -> None:
+    offer(
+        there,
+        archive_of("work/out=learned", "../up", "/etc/passwd", "work/null:c", "way>/etc", "way/x").read(),
+    )
+    fetch_if_due(ended.pk)
+    with tarfile.open(attempt_folder(ended, 2) / RESULTS) as tar:
+        assert [(one.name, one.mode) for one in tar] == [("work/out", 0o755), ("way", 0o755)]
+
+
+@pytest.mark.parametrize(
+    ("most", "cut", "why"), [(1 << 30, 700, "came damaged"), (1, None, "this site takes 1")]
+)
+def test_results_that_cannot_come_are_named_as_missing(
+    ended: Allocation, there: Provider, monkeypatch: pytest.MonkeyPatch, most: int, cut: int | None, why: str
+) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", most)
+    offer(there, archive_with(bytes(600_000))[:cut])
+    fetch_if_due(ended.pk)
+    assert read(ended) == "no_results"
+    (said,) = results_left(ended).left_out
+    assert why in said

@@ -22,8 +22,7 @@ from docker.errors import APIError, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.outside import Command, Terminal
-from workers.browse import program
-from workers.browse.here import Files, request
+from workers.browse.here import Files, program_text, request
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
@@ -71,7 +70,7 @@ class Beside:
     def __init__(self, engine: Engine, argument: str, **host: Any) -> None:
         self._engine = engine
         self._closed = threading.Lock()
-        source = Path(program.__file__).read_text(encoding="utf-8")
+        source = program_text()
         with engine.errors("preparing to read files"):
             client = engine.client()
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
 import posixpath
 from collections.abc import Iterator
+from itertools import chain
 
+from deployments.files.rules.results import ABSENT
+from workers.browse import packer
+from workers.browse.tree import FOLDER, Fault, Tree
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.state import Folder
-from workers.files.archives import written
 
 WORK = "/work"
 
@@ -15,10 +19,22 @@ WORK = "/work"
 def packed(folder: Folder, path: str) -> tuple[str, Iterator[bytes]]:
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     place = posixpath.normpath(posixpath.join(WORK, path))
-    work = (folder.path / "work").resolve()
-    found = work / posixpath.relpath(place, WORK)
-    # A link on the way could lead to any file of the machine.
-    inside = found == work or found.parent.resolve().is_relative_to(work)
-    if not f"{place}/".startswith(f"{WORK}/") or not inside or not (found.exists() or found.is_symlink()):
-        raise ExecutorError(Cause.GONE, f"there is no {place}, or it is outside of {WORK}")
-    return place, written(found, found.name)
+    chunks = _chunks(folder, place)
+    return place, chain([next(chunks)], chunks)
+
+
+def _chunks(folder: Folder, place: str) -> Iterator[bytes]:
+    missing = f"{ABSENT}{place}, or it is outside of {WORK}"
+    if not f"{place}/".startswith(f"{WORK}/"):
+        raise ExecutorError(Cause.GONE, missing)
+    unread: list[str] = []
+    try:
+        # From the folder above, links that begin with /work lead where they do in the sandbox.
+        with Tree(os.open(folder.path, FOLDER), only=WORK[1:]) as tree:
+            yield from packer.packed(tree, place, unread.append)[1]
+    except Fault as fault:
+        raise ExecutorError(Cause.GONE, missing if fault.code == "not_found" else str(fault)) from None
+    except OSError as error:
+        raise ExecutorError(Cause.GONE, f"{place} cannot be read: {error.strerror}") from None
+    if unread := [text for text in unread if not text.endswith(packer.NO_CONTENT)]:
+        raise ExecutorError(Cause.GONE, f"files of {place} could not be read, such as {unread[0]}")

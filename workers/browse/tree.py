@@ -1,0 +1,142 @@
+"""The files below one open folder, which no path leaves.
+
+Links are followed only within the folder. Each step of a path is opened from the open folder above it, so that nobody
+can lead outside by replacing a folder with a link at the same time.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+CHUNK_BYTES: Final = 1 << 19
+LINKS_MAX: Final = 40
+FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+# A pipe without a writer must not stop the program.
+FILE: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+KINDS: Final = ((stat.S_ISDIR, "folder"), (stat.S_ISREG, "file"), (stat.S_ISLNK, "link"))
+# A program that runs as its owner does not travel: the owner is somebody else at the other end.
+MODE_BITS: Final = 0o1777
+SHOWN_MAX: Final = 200
+NS: Final = 10**9
+
+
+class Fault(Exception):
+    """The work is not possible. `code` is for programs, the text for people."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(detail)
+        self.code = code
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A name in an open folder. `status` is None if nothing has this name."""
+
+    folder: int
+    name: str
+    status: os.stat_result | None
+
+    @property
+    def kind(self) -> str:
+        """folder, file, link, or other; empty if nothing is there."""
+        return kind_of(self.status.st_mode) if self.status else ""
+
+
+def kind_of(mode: int) -> str:
+    """Return the name of a type of files."""
+    return next((name for test, name in KINDS if test(mode)), "other")
+
+
+class Tree:
+    """The files below an open folder. `closed` has the numbers of the devices that it does not enter.
+
+    With `only`, nothing but this name exists in the folder.
+    """
+
+    def __init__(self, root: int, closed: frozenset[int] = frozenset(), only: str = "") -> None:
+        self.root = root
+        self._only = only
+        self.closed = closed
+        self._opened = [root]
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        while self._opened:
+            os.close(self._opened.pop())
+
+    def find(self, path: str, *, follow: bool = True) -> Place:
+        """Return the place of a path, whose last step need not exist. With `follow`, it is not that of a link.
+
+        The folders on the way stay open as long as the tree.
+        """
+        steps, above, links = _steps(path), [self.root], 0
+        while steps:
+            step = steps.pop()
+            if step == "..":
+                above = above[:-1] or above
+                continue
+            if self._only and len(above) == 1 and step != self._only:
+                raise Fault("not_found", f"{path} does not exist")
+            try:
+                handle = os.open(step, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=above[-1])
+            except FileNotFoundError:
+                if steps:
+                    raise Fault("not_found", f"{path} does not exist") from None
+                return Place(above[-1], step, None)
+            self._opened.append(handle)
+            status = os.fstat(handle)
+            if stat.S_ISLNK(status.st_mode) and (follow or steps):
+                links += 1
+                if links > LINKS_MAX:
+                    raise Fault("not_found", f"{path} leads through too many links")
+                to = os.readlink("", dir_fd=handle)  # noqa: PTH115 - a Path has no open folder
+                above = [self.root] if to.startswith("/") else above
+                steps += _steps(to)
+                continue
+            if stat.S_ISDIR(status.st_mode) and status.st_dev in self.closed:
+                raise Fault("closed", f"{path} belongs to the kernel: use a terminal")
+            if not steps:
+                return Place(above[-1], step, status)
+            if not stat.S_ISDIR(status.st_mode):
+                raise Fault("not_found", f"{path} does not exist: {shown(step)} is no folder")
+            above.append(handle)
+        if self._only and len(above) == 1:
+            raise Fault("not_found", f"{path} does not exist")
+        return Place(above[-1], ".", os.fstat(above[-1]))
+
+    def existing(self, path: str, *, follow: bool = True) -> Place:
+        """Return the place of a path; Fault if nothing is there."""
+        place = self.find(path, follow=follow)
+        if place.status is None:
+            raise Fault("not_found", f"{path} does not exist")
+        return place
+
+
+def shown(name: str) -> str:
+    """Return a name for messages. A workload chose it, so it must not add lines or steer a terminal."""
+    return name if name.isprintable() and len(name) <= SHOWN_MAX else repr(name[:SHOWN_MAX])
+
+
+def _steps(path: str) -> list[str]:
+    """Return the steps of a path, the last one first."""
+    return [step for step in reversed(path.split("/")) if step not in ("", ".")]
+
+
+def facts(place: Place) -> dict[str, Any]:
+    """Return what is known about a file. A byte of its name that is not UTF-8 is a lone surrogate."""
+    assert place.status is not None
+    found = {
+        "name": place.name,
+        "type": place.kind,
+        "size": place.status.st_size,
+        "mode": stat.S_IMODE(place.status.st_mode),
+        "changed": int(place.status.st_mtime),
+    }
+    if place.kind == "link":
+        found["to"] = os.readlink(place.name, dir_fd=place.folder)  # noqa: PTH115
+    return found
