@@ -114,7 +114,8 @@ class RestartSpec:
 class VolumeSpec:
     """A folder or remote volume mounted at `mount_destination`. `formerly` lists earlier names of the volume.
 
-    With `create` the node makes a folder of the host that does not exist.
+    With `create` the node makes a folder of the host that does not exist. `unnamed` is in no ensemble: a node adds
+    such volumes to an allocation when it starts it.
     """
 
     type: str
@@ -128,6 +129,7 @@ class VolumeSpec:
     client_ca: str = ""
     formerly: tuple[str, ...] = ()
     create: bool = False
+    unnamed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

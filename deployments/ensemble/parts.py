@@ -6,7 +6,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from capabilities.rules.version import reaches
 from deployments.ensemble.binding import is_loopback
+from deployments.ensemble.members.container import KEEPING
 from deployments.ensemble.model import (
     END,
     IMAGE,
@@ -48,12 +50,17 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
 def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
 
+    Releases before 0.3 keep neither containers nor unnamed volumes.
+
     Release 0.1 treats every end of a service as a failure and would restart a service that has succeeded again and
     again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
     allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
     """
-    major, _, rest = version.partition(".")
-    if major.isdigit() and (int(major) > 0 or (minor := rest.partition(".")[0]).isdigit() and int(minor) > 1):
+    if not reaches(version, "0.3.0"):
+        ensemble = replace(
+            ensemble, allocations={name: _unkept(spec) for name, spec in ensemble.allocations.items()}
+        )
+    if reaches(version, "0.2.0"):
         return ensemble
     changed = {}
     for name, spec in ensemble.allocations.items():
@@ -65,6 +72,11 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
             check = replace(check, on_unhealthy=END, retries=RETRIES_MAX)
         changed[name] = replace(spec, type=kind, healthcheck=check)
     return replace(ensemble, allocations=changed)
+
+
+def _unkept(spec: AllocationSpec) -> AllocationSpec:
+    params = {key: value for key, value in spec.execution.params.items() if key not in KEEPING}
+    return replace(spec, execution=replace(spec.execution, params=params))
 
 
 def _supervised(spec: SupervisorSpec, kept: Collection[str]) -> SupervisorSpec:

@@ -29,6 +29,7 @@ from deployments.models import (
 from deployments.rules import states
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
+from deployments.volume.unnamed import unnamed_drop
 from node.wake import wake
 
 TAKE_AWAY = "workers.tasks.removal.take_away"
@@ -77,6 +78,7 @@ def _mark(keys: list[str], actor: str) -> int:
         )
         for row in rows:
             announce(row)
+        unnamed_drop()
         for node_id in {row.orchestrator_id for row in rows}:
             wake(TAKE_AWAY, queue=f"executor.{node_id}")
     return len(rows)
@@ -109,6 +111,7 @@ def tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
 def take_away(removed: Callable[[str], None]) -> int:
     """Delete the rows of all marked deployments, and call `removed(id)` after each; return their number."""
     gone = 0
+    unnamed_drop()  # those that something still mounted when their last deployment was deleted
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
     # Keep the rows while a site has to be told to stop its share; after some hours it stops on its own.
     since = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s)

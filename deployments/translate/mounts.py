@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.container import BUNDLE
+from deployments.ensemble.members.container import BUNDLE, FILES, UNNAMED, VOLUME_PATH
 from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
@@ -151,7 +151,10 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
             notes.lost(where, row.mark, f"the volumes of {name[:60]!r}, which is no service here")
             continue
         for _, item in Part(notes, "", other).rows("volumes"):
-            if isinstance(item, Scalar) and mode == "ro":
+            if _is_unnamed(item):
+                what = f"sharing {target_of(item)[:60]} with {name[:60]}: each has a volume of its own there"
+                notes.lost(where, row.mark, what, "give the volume a name")
+            elif isinstance(item, Scalar) and mode == "ro":
                 text = ":".join([*item.text.split(":")[:2], "ro"])
                 item = Scalar(text, text, item.mark)
             elif isinstance(item, Mapping) and mode == "ro":
@@ -168,6 +171,14 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
     return Mapping(items | {"volumes": Sequence(rows, service.mark)}, service.mark, service.marks)
 
 
+def _is_unnamed(item: Tree) -> bool:
+    return (
+        ":" not in item.text
+        if isinstance(item, Scalar)
+        else isinstance(item, Mapping) and "source" not in item.items
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class _Mount:
     kind: str
@@ -178,8 +189,9 @@ class _Mount:
 
 def read_mounts(
     service: Part, sources: Sources, carried: Carried
-) -> tuple[list[dict[str, Any]], list[dict[str, Any]]]:
-    """Return the volumes of a service, and the files that it mounts, in the form of the ensemble."""
+) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Return the volumes of a service, and the members of its execution with its files and its unnamed volumes."""
+    unnamed: list[str] = []
     found: dict[str, dict[str, Any]] = {}
     files = carried.of_service(service)
     for path, item in service.rows("volumes"):
@@ -189,6 +201,15 @@ def read_mounts(
         notes, mark = service.notes, item.mark
         if not mount.target.startswith("/"):
             notes.lost(path, mark, f"{mount.target[:60]!r} is no absolute path inside", "begin it with /")
+            continue
+        target = posixpath.normpath(mount.target).replace("//", "/")
+        if mount.kind == "volume" and not mount.source:
+            if not VOLUME_PATH.fullmatch(target):
+                notes.lost(path, mark, f"no volume can be at {target[:60]!r}", "mount it elsewhere")
+            elif target not in unnamed:
+                unnamed.append(target)
+            if mount.read_only:
+                notes.lost(path, mark, "read_only: the service can write to a volume without a name")
             continue
         if mount.kind == "bind" and not mount.source.startswith("/"):
             if _is_file(mount, carried):
@@ -203,7 +224,6 @@ def read_mounts(
         source = _source(mount, path, mark, sources, filled=bool(begin))
         if source is None:
             continue
-        target = posixpath.normpath(mount.target).replace("//", "/")
         if target in found:
             notes.lost(path, mark, f"{target} is mounted twice: this one counts, the earlier one does not")
         found[target] = {"type": "local", "src": source, "mount_destination": target} | (
@@ -215,7 +235,7 @@ def read_mounts(
             found[target]["create"] = True  # as Docker does
         if formerly := sources.formerly.get(source):
             found[target]["formerly"] = formerly
-    return list(found.values()), files
+    return list(found.values()), {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
 
 
 def _mount(notes: Notes, path: str, item: Tree) -> _Mount | None:
@@ -247,10 +267,7 @@ def _mount(notes: Notes, path: str, item: Tree) -> _Mount | None:
 def _source(mount: _Mount, path: str, mark: Mark, sources: Sources, *, filled: bool) -> str | None:
     notes = sources.notes
     if mount.kind == "volume":
-        if mount.source:
-            return sources.named(mount.source)
-        notes.lost(path, mark, "a volume without a name: the container's own disk takes its place")
-        return None
+        return sources.named(mount.source)
     if mount.kind != "bind":
         notes.lost(path, mark, f"{mount.kind[:20]} mounts: the container's own disk takes its place")
         return None

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.container import FILES
+from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import NODE_NAME, is_image
 from deployments.ensemble.problems import Mark
@@ -92,7 +92,7 @@ def read_service(
         name=name,
         path=service.path,
         mark=service.node.mark,
-        execution=execution | ({FILES: inside} if inside else {}),
+        execution=execution | inside | {KEEP: True},
         sizing=read_sizing(service, deploy),
         restarts=read_restarts(service, deploy),
         ports=read_ports(service),

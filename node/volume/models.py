@@ -20,7 +20,15 @@ class Volume(Recorded):
     """
 
     # The audit log leaves out what is measured. People decide who owns a volume and whether it is deleted.
-    not_recorded = ("used_bytes", "settled_bytes", "charges", "measured_at", "mounted_at", "last_allocation")
+    not_recorded = (
+        "used_bytes",
+        "settled_bytes",
+        "charges",
+        "measured_at",
+        "mounted_at",
+        "last_allocation",
+        "deployment_key",
+    )
 
     node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="volumes")
     owner = models.ForeignKey(

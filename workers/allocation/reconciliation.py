@@ -1,7 +1,7 @@
 """Compares the rows with what runs on this node, and repairs both.
 
 * An allocation whose row says running is finished when its execution has ended.
-* An execution with this node's label is removed when its row has ended or does not exist.
+* An execution with this node's label is removed when its row has ended or does not exist, unless it is kept.
 * Starts, stops and steps of deployments whose wake-up was lost are done now.
 """
 
@@ -15,6 +15,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.lifecycle import unfinished_on
+from deployments.allocation.services.recovery import containers_kept
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.freed_resources import resources_freed
@@ -142,9 +143,13 @@ def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution])
     unfinished = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     wanted = set(unfinished.values_list("execution_id", flat=True))
     for execution in listed:
-        if execution.execution_id not in wanted:
-            logger.info("removing %s: no row wants it", execution.execution_id)
-            with guarded("removing", execution.execution_id):
+        if execution.execution_id in wanted:
+            continue
+        with guarded("removing", execution.execution_id):
+            kept = containers_kept().filter(pk=execution.allocation_id, node=node).exists()
+            # The list may be older than the end of the attempt.
+            if not kept or executor.inspect(execution.execution_id).state is State.RUNNING:
+                logger.info("removing %s: no row wants it", execution.execution_id)
                 executor.remove(execution.execution_id)
 
 

@@ -39,10 +39,10 @@ from deployments.allocation.services.lifecycle import (
     renew,
     with_execution,
 )
-from deployments.allocation.services.recovery import noted_as_running_before
+from deployments.allocation.services.recovery import containers_kept, noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, executions_settling
 from deployments.ensemble.document import allocation_of, ensemble_of
-from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
+from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.ended_jobs import stop_grace_s
 from deployments.rules import states
@@ -51,6 +51,7 @@ from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
 from deployments.volume.services import writer_ending
+from deployments.volume.unnamed import VolumeBusy
 from node.allowance.services import allowed_to, way_to
 from node.logger.rules.context import about, bind
 from node.machine.rules.quantities import show_bytes
@@ -81,6 +82,7 @@ from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 from workers.volume.people import as_person
 from workers.volume.services import SIZES
+from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
 # The exit code of a process that was killed.
 KILLED = 137
@@ -158,7 +160,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
         return bool(must_stop(allocation.pk))
 
     mounted = mounts(
-        allocation.spec.get("volume", ()),
+        [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")],
         home=settings.DMS_HOME.root,
         owner_did=allocation.owner.did,
         allowances=allowances,
@@ -184,6 +186,8 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
             for port in allocation.ports
         ),
         mounts=mounted,
+        # With the files that have filled its disk, it would end again at once.
+        resumes=allocation.reason != Cause.DISK_LIMIT,
         dns_name=allocation.dns_name,
         scripts=tuple((name, scripts[name]) for name in spec.provision),
         work_dir=work_dir(allocation),
@@ -227,11 +231,16 @@ def allocation_start(allocation_id: str) -> None:
     try:
         if allocation.spec.get("volume"):
             SIZES.make_way(allocation)
-        request = with_secrets(with_files(request_of(allocation), allocation), allocation)
+        unnamed = UnnamedVolumes(allocation)
+        request = replace(request_of(allocation), unnamed=unnamed)
+        request = with_secrets(with_files(request, allocation), allocation)
         SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
         execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
         # The files that the image has put into a new volume are not charged to the allocation.
-        SIZES.begin(allocation, (mount for mount in request.mounts if mount.new))
+        SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
+    except VolumeBusy as fault:
+        let_go(allocation, progress=f"waits until {fault}")
+        return
     except Awaited as fault:
         let_go(allocation, progress=f"waits for its secrets: {fault}"[:120])
         return
@@ -393,6 +402,9 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
     keep_logs(allocation)
     with suppress(ExecutorError):  # without its executor it has left nothing
         alive = partial(ending_continues, allocation, lease_s=NUMBERS.step_lease_s)
+        if not volumes_rescued(allocation, executor_of(allocation), alive):
+            let_go(allocation)  # the sweep comes back when the engine answers
+            return
         keep_results(allocation, executor_of(allocation), alive)
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
@@ -400,7 +412,8 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
         allocation_ended(allocation, ending)
         if on_worker_node() and allocation.spec.get("results"):
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
-        executor_of(allocation).remove(allocation.execution_id)
+        if not _container_stays(allocation):
+            executor_of(allocation).remove(allocation.execution_id)
     except ExecutorError as error:
         logger.warning("removing %s: %s; the sweep tries again", allocation.execution_id, error.detail)
     finally:
@@ -412,6 +425,11 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
         # Another process may have ended the deployment while this execution still used its network.
         with suppress(ExecutorError):
             executor_of(allocation).remove_deployment(allocation.deployment_id)
+
+
+def _container_stays(allocation: Allocation) -> bool:
+    keeps = allocation.spec["execution"]["params"].get(KEEP)
+    return bool(keeps) and containers_kept().filter(pk=allocation.pk).exists()
 
 
 def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:

@@ -73,6 +73,10 @@ class ExecutorError(Exception):
         self.transient = transient
 
 
+class NotRescued(Exception):
+    """The files of an ended execution could not be copied into its volumes. The text says where they are."""
+
+
 @dataclass(frozen=True, slots=True)
 class Availability:
     """Whether this machine can use an executor, and if not, the reason and the remedy."""
@@ -120,6 +124,8 @@ class Inside:
     read: Callable[[str], Iterator[bytes] | None]
 
 
+# Returns a volume of the node for each path that an image or an ensemble declares as one.
+Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
 # Yields a tar archive to unpack at `/`.
 Archive = Callable[[Inside], Iterator[bytes]]
 
@@ -166,6 +172,9 @@ class ExecutionRequest:
     gpus: tuple[Mapping[str, Any], ...] = ()
     ports: tuple[PortBinding, ...] = ()
     mounts: tuple[Mount, ...] = ()
+    unnamed: Unnamed = lambda paths: ()
+    # With `keep_container`: the container of the attempt before may serve.
+    resumes: bool = True
     # Files to put into the execution before it starts, by their place in it.
     copies: tuple[tuple[str, Archive], ...] = ()
     # The folder from which its image is built.
@@ -273,6 +282,12 @@ class Executor(Protocol):
 
     def remove(self, execution_id: str) -> None:
         """Remove the execution and whatever only it uses. Harmless when it is gone."""
+
+    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+        """Copy what an ended execution has in volumes that would go with it into those that `unnamed` gives.
+
+        It calls `alive` meanwhile, and raises NotRescued if that is impossible.
+        """
 
     def deployments(self, node_did: str) -> list[str]:
         """Return the node's deployments for which a shared resource, such as a network, still exists."""

@@ -8,11 +8,14 @@ from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import plain
 from deployments.outside import Command
 from workers.executors import commands
-from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer
+from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Unnamed
 
 
 class Defaults(Executor):
     """Implements the calls of the port that most executors answer in the same way."""
+
+    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+        """Do nothing, because the executions have no volumes but those of the node."""
 
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""

@@ -233,10 +233,15 @@ def _source(
     return resolved
 
 
+def is_reserved(path: str) -> bool:
+    """Say whether no volume may be mounted at an absolute path."""
+    return path.split("/")[1] in ("proc", "sys", "dev", ".dms")
+
+
 def _destination(text: str) -> str:
     path = posixpath.normpath(text)
     if not text.startswith("/") or path in ("/", "//") or ".." in text.split("/"):
         raise ExecutorError(Cause.START_FAILED, f"mount_destination {text!r} is not an absolute path below /")
-    if path.split("/")[1] in ("proc", "sys", "dev", ".dms"):
+    if is_reserved(path):
         raise ExecutorError(Cause.CONFINEMENT, f"mount_destination {text!r} is reserved; mount it elsewhere")
     return path

@@ -12,6 +12,7 @@ from deployments.allocation.rules import recovery
 from deployments.allocation.rules.failures import explain
 from deployments.allocation.rules.health import STARTING
 from deployments.allocation.services.uptime import ended_early
+from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
@@ -88,6 +89,18 @@ def noted_as_running_before(allocation: Allocation) -> list[str]:
     rows = Allocation.objects.filter(deployment_id=allocation.deployment_id, node_id=allocation.node_id)
     lower = rows.filter(status=Status.RUNNING, level__lt=allocation.level)
     return list(lower.order_by("level").values_list("execution_id", flat=True))
+
+
+def containers_kept() -> QuerySet[Allocation]:
+    """Return the allocations whose container stays after its end, because a further attempt may need its files.
+
+    That attempt is due already, or somebody may start a service again while the rest of its deployment runs.
+    """
+    unfinished = ~Q(status__in=states.ALLOCATION_TERMINAL)
+    others = Allocation.objects.filter(unfinished, deployment_id=OuterRef("deployment_id"))
+    rows = Allocation.objects.filter(deployment__status__in=GOING_ON, deployment__stop_wanted=False)
+    keeping = {f"spec__execution__params__{KEEP}": True}
+    return rows.filter(unfinished | Q(Exists(others), type="service"), **keeping)
 
 
 def due_alone(now: datetime) -> Q:

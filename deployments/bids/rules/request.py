@@ -10,7 +10,7 @@ from typing import Any, Final
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
 from deployments.ensemble.effects import UNMOUNTED, unmounted
-from deployments.ensemble.members.container import BUILD, bundles_of, downloads_of
+from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
 from deployments.ensemble.members.machine import KVM
 from deployments.ensemble.members.surroundings import PLATFORM
@@ -271,7 +271,7 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
         yield PORT_PROTOCOLS
     for item in allocations:
         yield from {PULL_POLICY, REGISTRY_LOGIN} & item.execution.params.keys()
-        if OPTIONS.keys() & item.execution.params.keys() or not item.in_ensemble_network:
+        if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
             yield CONTAINER_OPTIONS
         if bundles_of(item.execution.params):
             yield BUNDLES

@@ -30,6 +30,10 @@ BUNDLE: Final = "bundle"
 URL, CHECKSUM = "url", "checksum"
 # The folder from which an image is built travels as a bundle, too.
 BUILD, CONTEXT = "build", "context"
+KEEP: Final = "keep_container"
+UNNAMED: Final = "unnamed_volumes"
+# Every compose file has these, and sites of earlier releases must go on running such files. They run them without.
+KEEPING: Final = frozenset({KEEP, UNNAMED})
 EXPOSE: Final = "expose"
 EXPOSED: fragments.Schema = fragments.items(
     {"type": "integer", "minimum": 1, "maximum": MAX_PORT},
@@ -67,9 +71,19 @@ MEMBERS: fragments.Schema = {
     ),
     "extra_hosts": fragments.items(fragments.TEXT, "docker: entries of /etc/hosts, such as db:10.0.0.5"),
     EXPOSE: EXPOSED,
+    KEEP: {
+        "type": "boolean",
+        "description": "docker: restarts use the same container, so its files stay; default: false",
+    },
+    UNNAMED: fragments.items(
+        fragments.TEXT, "docker: folders that are volumes, as if the image declared them"
+    ),
 } | SURROUNDINGS
 _SIGNAL = re.compile(r"(?:SIG)?[A-Z][A-Z0-9+]{1,12}|[0-9]{1,2}")
 _FOLDER = re.compile(r"/[^:,\x00]{0,1000}(?::[a-z]+(?:=[A-Za-z0-9%]+)?(?:,[a-z]+(?:=[A-Za-z0-9%]+)?)*)?")
+VOLUME_PATH: Final = re.compile(
+    r"(?!/(?:dev|proc|sys|\.dms)(?:/|$))(?:/(?!\.\.?(?:/|$))[^/\x00]{1,255}){1,40}/?"
+)
 # Not rtprio, rttime and nice: a thread with real-time priority takes cores from the whole machine.
 LIMITS: Final = frozenset(
     {
@@ -99,13 +113,17 @@ CHECKSUMS: Final = "sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128}"
 def read_options(execution: Fields) -> dict[str, Any]:
     """Return the options that the execution has, in the form of the executor."""
     found: dict[str, Any] = {}
-    for key in ("init", "read_only"):
+    for key in ("init", "read_only", KEEP):
         if (value := execution.boolean(key)) is not None:
             found[key] = value
     if size := execution.quantity("shm_size", SIZES, 1):
         found["shm_size"] = size
     if folders := matching(execution, "tmpfs", _FOLDER, "/run or /run:size=64m"):
         found["tmpfs"] = folders
+    if folders := matching(
+        execution, UNNAMED, VOLUME_PATH, "a folder such as /data, not in /dev, /proc or /sys"
+    ):
+        found[UNNAMED] = folders
     if limits := _ulimits(execution):
         found["ulimits"] = limits
     if signal := execution.text("stop_signal"):

@@ -111,10 +111,18 @@ def test_a_compose_file_says_who_may_complete() -> None:
 
 @pytest.mark.parametrize(
     ("version", "kind"),
-    [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10", "service"), ("1.0.0", "service")],
+    [("", "task"), ("0.1.0", "task"), ("0.2.0", "service"), ("0.10.0", "service"), ("1.0.0", "service")],
 )
 def test_a_site_of_release_0_1_is_given_a_task_which_it_leaves_alone(version: str, kind: str) -> None:
     tree = world.ensemble({"web": service("no"), "seed": service("on-failure")})
     given = for_release(parse(json.dumps(tree)).required(), version)
     assert {name: spec.type for name, spec in given.allocations.items()} == {"web": "service", "seed": kind}
     assert allocation_document(given.allocations["seed"])["failure_recovery"] == "one_for_one"
+
+
+@pytest.mark.parametrize(("version", "keeps"), [("0.1.0", False), ("0.2.0", False), ("0.3.0", True)])
+def test_only_sites_that_can_keep_containers_are_asked_to(version: str, keeps: bool) -> None:
+    ensemble = translate("services: {web: {image: a, volumes: [/cache]}}").ensemble
+    assert ensemble is not None
+    params = for_release(ensemble, version).allocations["web"].execution.params
+    assert ("keep_container" in params, "unnamed_volumes" in params) == (keeps, keeps)

@@ -192,7 +192,14 @@ def test_volumes() -> None:
         "/host": ("/srv/host", True),
         "/named": ("shop_named", True),
     }
-    assert len(lost(done)) == 6
+    assert spec(done).execution.params["unnamed_volumes"] == ["/anonymous"]
+    assert len(lost(done)) == 5
+
+
+def test_a_volume_without_a_name_is_one_wherever_a_volume_can_be() -> None:
+    done = service("volumes: [/a/, /a, {type: volume, target: /b}, /dev/shm, /]")
+    assert spec(done).execution.params["unnamed_volumes"] == ["/a", "/b"]
+    assert list(lost(done)) == ["services.web.volumes[3]", "services.web.volumes[4]"]
 
 
 def test_a_folder_that_is_only_read_needs_no_more_than_that() -> None:
@@ -351,6 +358,7 @@ extra_hosts: ["there:10.0.0.5", "host.docker.internal:host-gateway"]
         name: params[name] for name in params if name not in ("image", "restart_policy", "network_aliases")
     } == {
         "init": False,
+        "keep_container": True,
         "shm_size": 512 << 20,
         "stop_grace_period": 90 * 10**9,
         "stop_signal": "SIGINT",
@@ -561,6 +569,7 @@ services:
         "environment": ["A=1", "B=three"],
         "restart_policy": "no",
         "init": False,
+        "keep_container": True,
     }
     assert lost(done)["services.debug"] == 5
     text = "services: {a: {image: b}, debug: {image: x, profiles: [debug]}}"

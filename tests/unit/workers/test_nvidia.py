@@ -10,6 +10,7 @@ import pytest
 from tests.support.nvidia import ADDRESSES, UUIDS, emulated
 from workers.executors.base import ExecutorError
 from workers.executors.docker import nvidia
+from workers.executors.docker.gpu import gpu_options
 
 
 def gpu(number: int, **fields: Any) -> dict[str, Any]:
@@ -27,6 +28,16 @@ def test_a_container_gets_its_own_device_files_and_the_libraries(tmp_path: Path)
     assert all(mount["ReadOnly"] for mount in options["Mounts"])
     by_address = emulated(tmp_path).files([gpu(0, uuid="")])
     assert by_address["Devices"][0]["PathInContainer"] == "/dev/nvidia1"
+
+
+def test_the_device_files_are_named_beside_the_request_to_the_toolkit(tmp_path: Path) -> None:
+    def named(one: dict[str, Any]) -> list[str]:
+        options = gpu_options([one], driver=emulated(tmp_path), toolkit=True)
+        assert options["DeviceRequests"][0]["DeviceIDs"] == [one["uuid"]] and "Mounts" not in options
+        return [device["PathInContainer"].removeprefix("/dev/") for device in options["Devices"]]
+
+    assert named(gpu(1)) == named(gpu(1, uuid="MIG-1")) == ["nvidia0", "nvidiactl", "nvidia-uvm"]
+    assert named(gpu(0, uuid="GPU-x", pci_address="")) == ["nvidiactl", "nvidia-uvm"]
 
 
 def test_what_is_missing_is_named(tmp_path: Path) -> None:

@@ -119,6 +119,11 @@ class Engine:
         """Say whether the engine is Podman. Only valid after `client` has been called."""
         return self._version.startswith("Podman")
 
+    @property
+    def is_local(self) -> bool:
+        """Say whether the engine sees the folders of this machine. Only valid after `client` has been called."""
+        return self.address.startswith("unix://")
+
     def availability(self) -> Availability:
         """Say whether the engine answers. The result is cached for `docker_availability_s`."""
         seen = self._seen
@@ -144,7 +149,7 @@ class Engine:
         An engine in a virtual machine has a folder of the same name, but another kernel.
         """
         facts = self.fetch("/info", timeout_s=NUMBERS.docker_probe_timeout_s)
-        here = self.address.startswith("unix://") and facts.get("KernelVersion") == platform.release()
+        here = self.is_local and facts.get("KernelVersion") == platform.release()
         return str(facts.get("DockerRootDir") or "") if here else ""
 
     def reset(self) -> None:

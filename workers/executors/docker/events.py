@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 
 from capabilities.rules.numbers import NUMBERS
@@ -26,6 +26,9 @@ def watch(
     *,
     ended_now: Callable[[], Iterable[str]],
     executor: str = "docker",
+    execution_of: Callable[[Mapping[str, str]], str] = lambda attributes: attributes.get(
+        f"{LABEL}.execution", ""
+    ),
 ) -> None:
     """Call `ended(execution_id)` for each execution of this node and `executor` that ends, until `stop`.
 
@@ -61,7 +64,7 @@ def watch(
             for event in pumped(response, json_lines(response), stop.is_set, look_s=LOOK_S):
                 attributes = (event.get("Actor") or {}).get("Attributes") or {}
                 if attributes.get(EXECUTOR, "docker") == executor:
-                    report(str(attributes.get(f"{LABEL}.execution", "")))
+                    report(execution_of(attributes))
         except (ExecutorError, *BROKEN):
             # The loop connects again, and availability() reports the absence of the engine.
             pass

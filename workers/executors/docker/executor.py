@@ -31,6 +31,7 @@ from workers.executors.base import (
     ExternalContainer,
     State,
     Stats,
+    Unnamed,
 )
 from workers.executors.defaults import Defaults
 from workers.executors.docker import archive, browse, causes, events, logs, terminal, usage
@@ -55,6 +56,8 @@ from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.healthcheck import image_check
 from workers.executors.docker.rules.limits import LIMITS
+from workers.executors.docker.starting import volumes
+from workers.executors.docker.starting.resuming import Resumptions
 from workers.executors.docker.usage import Meter
 
 LISTED_STATES = ("created", "exited", "dead", "removing")
@@ -80,6 +83,7 @@ class DockerExecutor(Defaults):
         self._noted: Availability | None = None
         self._engine = engine or Engine()
         self._causes = Causes(home / "work" / "causes")
+        self._resumptions = Resumptions(self._engine, node_did, home / "work" / "resumed", self._forget)
         self._recordings = home / "work" / "recorded"
         self._image_lock = home / "run" / "base-image.lock"
         self._private = Private(home / "work" / "images")
@@ -119,6 +123,8 @@ class DockerExecutor(Defaults):
                 request, image = self._builder.built(request, log)
             else:
                 image = self._image(request)
+            if paths := volumes.declared(self._engine, request, image):
+                request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
             self._launch(request, image)
         return self.inspect(request.execution_id)
 
@@ -133,6 +139,7 @@ class DockerExecutor(Defaults):
         launch = Launch(
             self._engine,
             self._networks,
+            self._resumptions,
             request,
             bind_address=self._bind_address,
             obtain_image=lambda: self._obtain_image(request),
@@ -176,7 +183,7 @@ class DockerExecutor(Defaults):
             marks = document.get("Labels") or {}
             if marks.get(EXECUTOR, "docker") != self.name:
                 continue
-            execution_id = str(marks.get(f"{LABEL}.execution", ""))
+            execution_id = self._resumptions.listed(document)
             if document.get("State") in LISTED_STATES and node_did == self._node_did:
                 executions.append(self.inspect(execution_id))
                 continue
@@ -226,6 +233,17 @@ class DockerExecutor(Defaults):
                 except APIError as error:
                     if "already in progress" not in words(error):
                         raise
+        self._forget(execution_id)
+
+    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+        """Copy the engine's anonymous volumes of an ended container, which would go with it, into unnamed volumes."""
+        document = self._document(execution_id)
+        if document is not None and document["Config"].get("Image") != self.own_image:
+            volumes.rescue(self._engine, document, unnamed, alive)
+
+    def _forget(self, execution_id: str) -> None:
+        """Drop what is stored about an execution that has no container any more."""
+        self._resumptions.drop(self._container(execution_id))
         self._recording(execution_id).remove()
         if (built := self._built / self._container(execution_id)).exists():
             # A worker that was killed may have left the container of a build.
@@ -244,7 +262,8 @@ class DockerExecutor(Defaults):
         self._networks.stand_by(wanted=wanted)
 
     def remove_deployment(self, deployment_id: str) -> None:
-        """Remove the deployment's network. A transient ExecutorError while executions use it."""
+        """Remove the deployment's network, and containers that were kept. A transient ExecutorError while some run."""
+        self._resumptions.clear(deployment_id)
         self._networks.remove(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
@@ -265,7 +284,7 @@ class DockerExecutor(Defaults):
         """Yield the log of the container, from the recording if there is one, else from the engine."""
         recording, container = self._recording(execution_id), self._container(execution_id)
         if not recording.exists:
-            return logs.read(self._engine, container, query, stopped)
+            return logs.read(self._engine, container, query, stopped, recording.begins)
 
         def runs() -> bool:
             document = self._document(execution_id)
@@ -322,7 +341,12 @@ class DockerExecutor(Defaults):
         def ended_now() -> list[str]:
             return [e.execution_id for e in self.executions(node_did) if e.state is State.EXITED]
 
-        events.watch(self._engine, node_did, ended, stop, ended_now=ended_now, executor=self.name)
+        def of(attributes: Mapping[str, str]) -> str:
+            return self._resumptions.execution_id(attributes.get("name", ""), attributes)
+
+        events.watch(
+            self._engine, node_did, ended, stop, ended_now=ended_now, executor=self.name, execution_of=of
+        )
 
     def _obtain_image(self, request: ExecutionRequest) -> None:
         name = str(request.params.get("image") or "")
@@ -352,7 +376,8 @@ class DockerExecutor(Defaults):
             attach(self._engine, container, folder, request.covers)
 
     def _recording(self, execution_id: str) -> Recording:
-        return Recording(self._recordings / self._container(execution_id))
+        name = self._container(execution_id)
+        return Recording(self._recordings / name, self._resumptions.log_since(name))
 
     def _container(self, execution_id: str) -> str:
         return spec.container_name(self._node_did, execution_id)
@@ -374,7 +399,7 @@ class DockerExecutor(Defaults):
             except NotFound:
                 return None
         marks = (document.get("Config") or {}).get("Labels") or {}
-        return document if marks.get(f"{LABEL}.node") == self._node_did else None
+        return self._resumptions.present(document) if marks.get(f"{LABEL}.node") == self._node_did else None
 
     def _not_started(self, execution_id: str) -> tuple[Cause, str] | None:
         """Return `start_failed` with the message of the init process when it could not run the command.

@@ -40,11 +40,12 @@ def gpu_options(
     nodes_of: Callable[[str], list[str]] = device_nodes,
     groups_of: Callable[[Iterable[str]], list[str]] = owner_groups,
     driver: nvidia.Driver | None = None,
+    toolkit: bool = False,
 ) -> dict[str, Any]:
     """Return the members of HostConfig that give exactly these GPUs. ExecutorError says what is impossible.
 
-    Each GPU has the members of `node.machine.rules.resources.Gpu`: vendor, uuid, index, pci_address. `driver` hands
-    over those of NVIDIA where the engine cannot.
+    Each GPU has the members of `node.machine.rules.resources.Gpu`: vendor, uuid, index, pci_address. `driver` knows
+    the files of NVIDIA's GPUs, and hands them over unless the engine has the `toolkit` for that.
     """
     if not gpus:
         return {}
@@ -54,7 +55,9 @@ def gpu_options(
         raise ExecutorError(Cause.START_FAILED, detail)
     vendor = vendors.pop()
     if "NVIDIA" in vendor:
-        return driver.files(gpus) if driver else nvidia.requested(gpus)
+        if driver is None:
+            return nvidia.requested(gpus)
+        return nvidia.requested(gpus) | driver.named(gpus) if toolkit else driver.files(gpus)
     if "AMD" in vendor or "INTEL" in vendor:
         paths = [KFD] if "AMD" in vendor else []
         for gpu in gpus:

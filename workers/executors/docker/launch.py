@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-import posixpath
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext, suppress
@@ -14,7 +12,7 @@ import psutil
 from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import FILES
+from deployments.ensemble.members.container import FILES, KEEP
 from deployments.ensemble.model import NO_NETWORK, SHARED_NETWORK
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
@@ -25,16 +23,12 @@ from workers.executors.docker.gpu import gpu_options
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without
+from workers.executors.docker.starting import updates, volumes
+from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.probes.ports import in_use
 
 APPEAR_TRIES = 100
-# The bit of a folder in the modes of Go, in which the engine is written.
-GO_FOLDER = 1 << 31
 APPEAR_PAUSE_S = 0.05
-# The engine prepares a container with the container's own share of the processor. With 0.05 cores that takes a second.
-STARTING_NANO_CPUS = 1_000_000_000
-# How the engine and its runtime say that there is nothing left to limit.
-HAS_ENDED = ("stopped container", "container not running")
 PORT_TAKEN = ("port is already allocated", "address already in use", "ports are not available")
 # Marks of an engine that was killed while it started this container: its runtime still knows the container's id.
 LEFT_OVER = ("task ", "container ", "failed to start shim")
@@ -49,19 +43,21 @@ class Launch:
     """Creates and starts the container of one request.
 
     1. Create the container without looking for its image first. The image is obtained only when the engine reports that
-       it is missing. A name in use means that the execution exists, and it is adopted.
-    2. Copy the provision scripts into the container, if there are any.
+       it is missing. A name in use means that the execution exists, and it is adopted. With `keep_container`, that
+       of the attempt before has got the name first.
+    2. Copy the first files into a new container and into new volumes.
     3. Start the container. If its network has vanished since its creation, create the network again, once.
-    4. Limit its processor time, if it may use less than a core.
+    4. Limit its processor time, if it has started with more.
 
-    A container that cannot be started is removed, so that its name is free for the next try. If the engine was killed
-    during an earlier start, the next try follows at once, with a new container and therefore a new id.
+    A new container that cannot be started is removed, so that its name is free for the next try. If the engine was
+    killed during an earlier start, the next try follows at once, with a new container and therefore a new id.
     """
 
     def __init__(
         self,
         engine: Engine,
         networks: Networks,
+        resumptions: Resumptions,
         request: ExecutionRequest,
         *,
         bind_address: str,
@@ -72,6 +68,7 @@ class Launch:
     ) -> None:
         self._engine = engine
         self._networks = networks
+        self._resumptions = resumptions
         self._request = request
         self._bind_address = bind_address
         self._obtain_image = obtain_image
@@ -79,6 +76,8 @@ class Launch:
         self._record = record
         self._driver = driver
         self._name = provision.container_name(request.node_did, request.execution_id)
+        self._asked: dict[str, Any] = {}  # the document with which the container is created
+        self._changed = False  # whether the container of the attempt before could not serve
         self._nano_cpus = 0  # the limit that the container gets after its start
         self._own_network = ""  # the engine's name of the deployment's network, if the container is in it
 
@@ -97,61 +96,58 @@ class Launch:
             self.run()
 
     def _run(self) -> None:
+        if self._request.params.get(KEEP) and self._request.attempt > 1:
+            with self._engine.errors("looking for the container of the attempt before"):
+                self._changed |= self._resumptions.take_over(
+                    self._request, self._document()["Labels"][provision.KEPT]
+                )
         container = self._create_or_find()
         if container is None:
             self._limit(self._name)  # the worker that started it may have died before it did this
             return
+        resumed = self._resumptions.of(self._name) is not None
         try:
-            copied = {place for place, _ in self._request.copies}
-            for mount in self._request.mounts:
-                if mount.new and mount.destination not in copied:
-                    with self._engine.errors("filling a new volume"):
-                        self._fill(container, mount.destination)
-            if self._request.scripts:
-                with self._engine.errors("copying the provision scripts"):
-                    client = self._engine.client()
-                    environment = client.inspect_container(container)["Config"].get("Env") or ()
-                    scripts = provision.archive(self._request.scripts, provision.beyond_shells(environment))
-                    client.put_archive(container, "/", scripts)
-            if files := self._request.params.get(FILES):
-                with self._engine.errors("copying the files"):
-                    self._engine.client().put_archive(container, "/", provision.files_archive(files))
-            if self._request.copies:
-                with self._engine.errors("copying files"):
-                    inside = Inside(self._user(container), partial(self._read, container))
-                    for _, archive in self._request.copies:
-                        self._engine.client().put_archive(container, "/", archive(inside))
+            if resumed:
+                updates.renew(self._engine, self._inspect(container), self._asked["HostConfig"])
+            else:
+                self._prepare(container)
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
             self._record(container)
-            self._start(container)
+            self._start(container, resumed=resumed)
             self._limit(container)
-        except ExecutorError:
-            self._discard(container)
+        except ExecutorError as error:
+            if not resumed or isinstance(error, LeftOverError):
+                self._discard(container)
             raise
 
-    def _fill(self, container: str, folder: str) -> None:
-        """Copy what the image has at `folder` into the new volume that is mounted there.
+    def _prepare(self, container: str) -> None:
+        """Put the first files into a new container and its new volumes."""
+        request, client = self._request, self._engine.client()
+        copied = {place for place, _ in request.copies}
+        if new := [mount for mount in request.mounts if mount.new and mount.destination not in copied]:
+            volumes.fill(self._engine, self._inspect(container), new)
+        if request.scripts:
+            with self._engine.errors("copying the provision scripts"):
+                environment = self._inspect(container)["Config"].get("Env") or ()
+                scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
+                client.put_archive(container, "/", scripts)
+        if files := request.params.get(FILES):
+            with self._engine.errors("copying the files"):
+                client.put_archive(container, "/", provision.files_archive(files))
+        if request.copies:
+            with self._engine.errors("copying files"):
+                inside = Inside(self._user(container), partial(self._read, container))
+                for _, archive in request.copies:
+                    client.put_archive(container, "/", archive(inside))
 
-        The engine reads it from a second container without mounts, which never starts.
-        """
-        client = self._engine.client()
-        bare = client.create_container_from_config(  # type: ignore[no-untyped-call]
-            {"Image": str(self._request.params["image"]), "Cmd": ["-"]}
-        )["Id"]
-        try:
-            content, facts = client.get_archive(bare, folder)
-            if facts["mode"] & GO_FOLDER:
-                client.put_archive(container, posixpath.dirname(folder), content)
-        except NotFound:
-            return  # the image has nothing there
-        finally:
-            client.remove_container(bare, v=True, force=True)
+    def _inspect(self, container: str) -> dict[str, Any]:
+        with self._engine.errors("inspecting the container"):
+            return dict(self._engine.client().inspect_container(container))
 
     def _user(self, container: str) -> tuple[int, int]:
         """Return the uid and gid of the container's user. A name is looked up in the container, as the engine does."""
-        client = self._engine.client()
-        said = str(client.inspect_container(container)["Config"].get("User") or "0")
+        said = str(self._inspect(container)["Config"].get("User") or "0")
         known = b"".join(self._read(container, "/etc/passwd") or ())
         return provision.user_ids(said, known.decode(errors="replace"))
 
@@ -161,7 +157,7 @@ class Launch:
             packed, facts = self._engine.client().get_archive(container, path)
         except NotFound:
             return None
-        return None if facts["mode"] & GO_FOLDER else provision.content_of(packed)
+        return None if facts["mode"] & provision.GO_FOLDER else provision.content_of(packed)
 
     def _create_or_find(self) -> str | None:
         """Return the id of the container to start, or None when it was started before.
@@ -240,13 +236,17 @@ class Launch:
     def _document(self) -> dict[str, Any]:
         request = self._request
         network = self._network()
-        driver = None if nvidia.has_toolkit(self._engine.runtimes) else self._driver
+        toolkit = nvidia.has_toolkit(self._engine.runtimes)
         surroundings = provision.Surroundings(
             network=network,
             bind_address=self._bind_address,
             pids_max=NUMBERS.container_pids_max,
             log_max_bytes=NUMBERS.log_max_bytes,
-            host_config=gpu_options(request.gpus, driver=driver),
+            host_config=gpu_options(
+                request.gpus,
+                driver=self._driver if self._engine.is_local or not toolkit else None,
+                toolkit=toolkit,
+            ),
             # Podman has no driver `local`, and its driver for `json-file` keeps bytes as well.
             log_driver="json-file" if self._engine.is_podman else "local",
             ram_total_bytes=psutil.virtual_memory().total,
@@ -260,15 +260,20 @@ class Launch:
         # NVIDIA's runtime gives all GPUs to an image that asks for them, whoever holds them.
         asks = self._engine.runtimes[:1] == ("nvidia",) and DEVICES not in request.allowances
         if of_nvidia or asks:
-            searched = self._searched() if of_nvidia and driver else None
+            searched = self._searched() if of_nvidia and not toolkit else None
             document["Env"] = nvidia.environment(document["Env"], of_nvidia, searched=searched)
         lacks = self._engine.lacks - (set() if request.params.get("ulimits") else {"Ulimits"})
-        if told := [*notes(lacks), *provision.notes(request, surroundings)]:
+        if request.params.get(KEEP):
+            document["Labels"][provision.KEPT] = fingerprint(
+                request, network, self._bind_address, surroundings.host_config
+            )
+        if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:
             document["Labels"][NOTES] = "\n".join(told)
         document = without(document, lacks)
         limit = int(document["HostConfig"].get("NanoCpus") or 0)
-        if 0 < limit < STARTING_NANO_CPUS and not self._engine.is_podman:
-            document["HostConfig"]["NanoCpus"], self._nano_cpus = STARTING_NANO_CPUS, limit
+        if 0 < limit < updates.STARTING_NANO_CPUS and updates.may_follow(self._engine, request):
+            document["HostConfig"]["NanoCpus"], self._nano_cpus = updates.STARTING_NANO_CPUS, limit
+        self._asked = document
         return document
 
     def _image(self) -> dict[str, Any]:
@@ -284,26 +289,10 @@ class Launch:
 
     def _limit(self, container: str) -> None:
         """Give the started container its own limit of processor time."""
-        if not self._nano_cpus:
-            return
-        with self._engine.errors("limiting the processor time"):
-            try:
-                self._engine.open(
-                    "POST",
-                    f"/containers/{container}/update",
-                    params={},
-                    headers={"Content-Type": "application/json"},
-                    data=json.dumps({"NanoCpus": self._nano_cpus}).encode(),
-                    read_timeout_s=NUMBERS.docker_timeout_s,
-                ).close()
-            except APIError as error:
-                # A short task may have ended already, even if the engine has not noted that yet.
-                if any(mark in words(error) for mark in HAS_ENDED):
-                    return
-                if self._engine.client().inspect_container(container)["State"].get("Running"):
-                    raise
+        if self._nano_cpus:
+            updates.update(self._engine, container, {"NanoCpus": self._nano_cpus})
 
-    def _start(self, container: str) -> None:
+    def _start(self, container: str, *, resumed: bool) -> None:
         with self._engine.errors("starting the container"):
             client = self._engine.client()
             try:
@@ -312,7 +301,9 @@ class Launch:
                 text = words(error)
                 if no_network(error):
                     self._networks.forget(self._request.deployment_id)
-                    self._networks.ensure(self._request.deployment_id)
+                    network = self._networks.ensure(self._request.deployment_id)
+                    if resumed:
+                        self._reconnect(container, network)
                     client.start(container)
                     return
                 if any(mark in text for mark in PORT_TAKEN):
@@ -324,13 +315,20 @@ class Launch:
                     raise LeftOverError(Cause.START_FAILED, text, transient=True) from error
                 raise ExecutorError(Cause.START_FAILED, text) from error
 
+    def _reconnect(self, container: str, network: str) -> None:
+        """Put a container into the network that has replaced its own: it remembers the id of the old one."""
+        client, end = self._engine.client(), self._asked["NetworkingConfig"]["EndpointsConfig"][network]
+        client.disconnect_container_from_network(container, network, force=True)
+        links = [link.partition(":")[::2] for link in end.get("Links", ())]
+        client.connect_container_to_network(container, network, aliases=end["Aliases"], links=links)
+
     def _existing(self) -> str | None:
         """Return the id of the container with this name if it was never started, else None.
 
         Copying the scripts and starting the container may be repeated. So it does not matter if an earlier worker died
         in between, or if another one does the same right now.
         """
-        document = self._engine.client().inspect_container(self._name)
+        document = self._resumptions.present(self._engine.client().inspect_container(self._name))
         marks = document["Config"].get("Labels") or {}
         if marks.get(f"{LABEL}.node") != self._request.node_did:
             detail = f"the container name {self._name} belongs to an external container"
@@ -340,6 +338,7 @@ class Launch:
     def _discard(self, container: str) -> None:
         try:
             self._engine.client().remove_container(container, v=True, force=True)
+            self._resumptions.drop(self._name)
         except (APIError, ExecutorError, OSError):
             # The reconciliation finds a container that stays behind by its label.
             return

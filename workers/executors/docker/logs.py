@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any
 
@@ -29,20 +29,26 @@ Entries = list[tuple[int, bytes]]
 
 
 def read(
-    engine: Engine, container: str, query: LogQuery, stopped: Callable[[], bool]
+    engine: Engine,
+    container: str,
+    query: LogQuery,
+    stopped: Callable[[], bool],
+    begins: datetime | None = None,
 ) -> Iterator[list[Piece]]:
     """Yield the log in pieces; with `follow` until the container ends or `stopped()` is true.
 
-    ExecutorError `gone` when the container does not exist.
+    Lines before `begins` belong to earlier attempts. ExecutorError `gone` when the container does not exist.
     """
+    everything = query.tail is None and query.since is None and query.until is None and not query.follow
+    if begins is not None:
+        query = replace(query, since=max(begins, query.since or begins))
     wanted = numbers_of(query)
     tail, skip = query.tail, 0
     if tail is not None and len(wanted) == 1:
-        tail, skip = _widened(engine, container, wanted, tail)
+        tail, skip = _widened(engine, container, wanted, tail, query.since)
     params = _params(wanted, tail, query)
     source = _followed if query.follow else _opened
     times = Times()
-    everything = query.tail is None and query.since is None and query.until is None and not query.follow
     size = 0
     for entries in source(engine, container, params, stopped):
         if everything:
@@ -103,14 +109,16 @@ def _params(wanted: tuple[int, ...], tail: int | None, query: LogQuery) -> dict[
     return params
 
 
-def _widened(engine: Engine, container: str, wanted: tuple[int, ...], tail: int) -> tuple[int | None, int]:
+def _widened(
+    engine: Engine, container: str, wanted: tuple[int, ...], tail: int, since: datetime | None
+) -> tuple[int | None, int]:
     """Return how many last lines of both streams contain `tail` lines of the wanted stream, and how many to skip.
 
     The engine counts the tail over both streams, and drops the unwanted stream only afterwards. Each line is a frame.
     """
     asked: int | None = tail
     while asked:
-        params = _params((1, 2), asked, LogQuery())
+        params = _params((1, 2), asked, LogQuery(since=since))
         seen = [
             number in wanted for batch in _opened(engine, container, params, _never) for number, _ in batch
         ]

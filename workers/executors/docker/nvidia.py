@@ -10,6 +10,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -57,20 +58,38 @@ class Driver:
         if program := shutil.which(PROGRAM):
             mounts.append((f"/usr/bin/{PROGRAM}", Path(program)))
         return {
-            "Devices": [
-                {
-                    "PathOnHost": str(self.devices / name),
-                    "PathInContainer": f"/dev/{name}",
-                    "CgroupPermissions": "rw",
-                }
-                for name in dict.fromkeys(names)
-                if self._has(name)
-            ],
+            "Devices": self._devices(names),
             "Mounts": [
                 {"Type": "bind", "Source": str(path.resolve()), "Target": target, "ReadOnly": True}
                 for target, path in mounts
             ],
         }
+
+    def named(self, gpus: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+        """Return the members of HostConfig that name the device files which the toolkit hands over, as far as known.
+
+        The engine does not know what the toolkit's hook has allowed. Whenever the rules for devices are written again,
+        as by `systemctl daemon-reload`, a container keeps only the devices that are named.
+        """
+        self._load()
+        names = []
+        for gpu in gpus:
+            # Of a slice, the engine gets the card that has it.
+            card = {**gpu, "uuid": ""} if str(gpu.get("uuid")).startswith("MIG-") else gpu
+            with suppress(ExecutorError):
+                names.append(f"nvidia{self._minor(card)}")
+        return {"Devices": self._devices([*names, *SHARED])}
+
+    def _devices(self, names: Sequence[str]) -> list[dict[str, str]]:
+        return [
+            {
+                "PathOnHost": str(self.devices / name),
+                "PathInContainer": f"/dev/{name}",
+                "CgroupPermissions": "rw",
+            }
+            for name in dict.fromkeys(names)
+            if self._has(name)
+        ]
 
     def _has(self, name: str) -> bool:
         return (self.devices / name).exists()

@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from urllib.parse import quote
 
@@ -43,10 +44,14 @@ PAUSE_S = 0.01
 
 
 class Recording:
-    """The folder with one container's output. It is locked while a process writes, and `whole` once complete."""
+    """The folder with one container's output. It is locked while a process writes, and `whole` once complete.
 
-    def __init__(self, folder: Path) -> None:
+    `begins`: what the engine's log has before this time belongs to earlier attempts.
+    """
+
+    def __init__(self, folder: Path, begins: datetime | None = None) -> None:
         self.folder = folder
+        self.begins = begins
 
     @property
     def exists(self) -> bool:
@@ -278,7 +283,9 @@ def _unrecorded(
     """Yield what the engine's log has beyond a recording that no longer grows."""
     written, last_ns = logfiles.written(recording.folder)
     left = {number: written[number] for number in logs.numbers_of(query)}
-    for batch in logs.read(engine, container, replace(query, since=None, tail=None), stopped):
+    for batch in logs.read(
+        engine, container, replace(query, since=None, tail=None), stopped, recording.begins
+    ):
         rest: list[Piece] = []
         for at_ns, number, payload in batch:
             known = min(left[number], len(payload))

@@ -126,6 +126,10 @@ class FakeEngine:
             self._happened("a kill")
             self._ended(execution_id)
 
+    def rescue_volumes(self, execution_id: str, unnamed: object, alive: object) -> None:
+        """It has no volumes of its own, but the question may fail."""
+        self._call()
+
     def remove(self, execution_id: str) -> None:
         """Take it away, running or not."""
         self._call()

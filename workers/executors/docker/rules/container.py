@@ -28,6 +28,12 @@ from workers.executors.docker.rules.rights import rights, texts
 COPIED_BYTES = 1 << 20
 FOLDER = ".dms"
 WRAPPER = f"/{FOLDER}/run"
+# The bit of a folder in the modes of Go, in which the engine is written.
+GO_FOLDER = 1 << 31
+# The label of a container that further attempts may use, with the fingerprint of what it was created for.
+KEPT = f"{LABEL}.kept"
+# The executor in the labels of a container through which files are only copied.
+PASSING = "none"
 
 
 def beyond_shells(environment: Sequence[str]) -> list[str]:

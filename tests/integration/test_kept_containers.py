@@ -1,0 +1,172 @@
+"""With `keep_container`, all attempts of an allocation run in one container, whose files stay."""
+
+from __future__ import annotations
+
+import shutil
+import threading
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from docker import DockerClient
+
+from deployments.allocation.services.control import (
+    allocation_restart_ask,
+    allocation_start_ask,
+    allocation_stop_ask,
+)
+from deployments.logs.rules.query import LogQuery
+from deployments.models import Deployment
+from deployments.rules import states
+from deployments.services.stop import stop_ask
+from tests.integration.docker_rig import Rig, wait_for
+from tests.integration.turns import Site, container, row, site
+from workers.allocation import reconciliation
+from workers.executors.base import ExecutionRequest, ExecutorError, State
+from workers.executors.docker import DockerExecutor
+from workers.executors.docker.rules.container import container_name
+
+__all__ = ["site"]
+
+# It counts its starts on its own disk and in a file of the ensemble.
+COUNT = """echo x >> /starts; echo x >> /given; n=$(grep -c x /starts)
+echo "start $n, $(grep -c . /given) lines"; echo "error $n" >&2"""
+KEPT = {"keep_container": True, "files": [{"path": "/given", "content": "first\n"}]}
+SERVE = f"{COUNT}; rm -f /crash; until [ -e /crash ]; do sleep 0.1; done; exit 3"
+
+
+def attempt(rig: Rig, number: int, *, kind: str = "service", **changes: Any) -> ExecutionRequest:
+    params = KEPT | changes.pop("params", {})
+    return rig.request("sh", "-c", COUNT, params=params, attempt=number, type=kind, **changes)
+
+
+def ran(rig: Rig, request: ExecutionRequest) -> str:
+    rig.docker.start(request)
+    rig.ended(request.execution_id)
+    return b"".join(rig.docker.logs(request.execution_id, stream="stdout")).decode()
+
+
+@pytest.mark.parametrize("kind", ["service", "task"])
+def test_each_attempt_has_the_files_of_the_last_and_a_log_of_its_own(rig: Rig, kind: str) -> None:
+    requests = [attempt(rig, number, kind=kind) for number in (1, 2, 3)]
+    said = [ran(rig, request) for request in requests]
+    assert said == ["start 1, 2 lines\n", "start 2, 3 lines\n", "start 3, 4 lines\n"]
+    last = requests[-1].execution_id
+    assert [found.execution_id for found in rig.docker.executions(rig.node)] == [last]
+    assert rig.docker.inspect(requests[0].execution_id).state is State.GONE
+    tail = rig.docker.pieces(last, LogQuery(stream="stderr", tail=2))
+    assert [text for pieces in tail for _, _, text in pieces] == [b"error 3\n"]
+
+
+def test_the_end_of_a_later_attempt_is_reported_under_its_own_id(rig: Rig) -> None:
+    ran(rig, attempt(rig, 1))
+    ended: list[str] = []
+    stop = threading.Event()
+    watcher = threading.Thread(target=rig.docker.watch, args=(rig.node, ended.append, stop))
+    watcher.start()
+    try:
+        wait_for(lambda: ended, "the subscription")
+        ran(rig, second := attempt(rig, 2))
+        wait_for(lambda: second.execution_id in ended, "the report")
+    finally:
+        stop.set()
+        watcher.join()
+
+
+def test_a_start_that_was_broken_off_is_finished_by_the_next_worker(rig: Rig) -> None:
+    ran(rig, attempt(rig, 1))
+    second = attempt(rig, 2)
+    with pytest.raises(ExecutorError):
+        rig.docker.start(replace(second, cancelled=lambda: True))
+    rig.docker = DockerExecutor(rig.node, rig.home, bind_address="127.0.0.1")
+    assert rig.docker.inspect(second.execution_id).state is State.STARTING
+    assert ran(rig, second) == "start 2, 3 lines\n"
+    assert ran(rig, second) == "start 2, 3 lines\n"  # a second start adopts it
+
+
+def test_other_limits_do_not_cost_the_files(rig: Rig, docker_client: DockerClient) -> None:
+    ran(rig, attempt(rig, 1))
+    second = attempt(rig, 2, ram_limit_bytes=96 << 20)
+    assert ran(rig, second) == "start 2, 3 lines\n"
+    found = docker_client.containers.get(container_name(rig.node, second.execution_id))
+    assert found.attrs["HostConfig"]["Memory"] == 96 << 20
+
+
+def test_a_network_that_was_pruned_does_not_cost_the_files(rig: Rig, docker_client: DockerClient) -> None:
+    ran(rig, attempt(rig, 1))
+    (network,) = docker_client.networks.list(filters={"label": f"dms.node={rig.node}"})
+    network.remove()
+    assert ran(rig, attempt(rig, 2)) == "start 2, 3 lines\n"
+
+
+def test_a_changed_secret_brings_a_new_container_and_a_note(rig: Rig) -> None:
+    ran(rig, attempt(rig, 1))
+    changed = {"environment": ["PASSWORD=new"]}
+    assert ran(rig, second := attempt(rig, 2, params=changed)) == "start 1, 2 lines\n"
+    (found,) = rig.docker.executions(rig.node)
+    assert found.execution_id == second.execution_id and "a new container" in found.notes[0]
+    ran(rig, third := attempt(rig, 3, params=changed))
+    assert rig.docker.inspect(third.execution_id).notes == ()
+
+
+def test_a_container_is_found_when_the_home_has_forgotten_its_attempt(rig: Rig) -> None:
+    ran(rig, first := attempt(rig, 1))
+    ran(rig, attempt(rig, 2))
+    shutil.rmtree(rig.home / "work" / "resumed")
+    assert [found.execution_id for found in rig.docker.executions(rig.node)] == [first.execution_id]
+
+
+def service(**more: Any) -> dict[str, Any]:
+    tree = container("sh", "-c", SERVE, failure_recovery="one_for_one", **more)
+    return tree | {"execution": tree["execution"] | KEPT}
+
+
+def inside(site: Site, deployment: Deployment, line: str) -> str:
+    execution_id = row(deployment, "db").execution_id
+    return site.docker.run_inside(execution_id, ["sh", "-c", line], timeout_s=30, max_bytes=999)[1].decode()
+
+
+def runs(deployment: Deployment, number: int) -> Callable[[], bool]:
+    return lambda: deployment.allocations.filter(name="db", status="running", attempt=number).exists()
+
+
+def has_started(site: Site, deployment: Deployment, number: int, *, times: int) -> None:
+    site.until(runs(deployment, number), f"attempt {number}")
+    wait_for(
+        lambda: inside(site, deployment, "[ -e /crash ] || grep -c x /starts") == f"{times}\n", "its count"
+    )
+
+
+def shut_down(site: Site, deployment: Deployment) -> None:
+    stop_ask(deployment, "enough")
+    site.until(Deployment.objects.filter(pk=deployment.pk, status__in=states.TERMINAL).exists, "its end")
+
+
+@pytest.mark.django_db(transaction=True)
+def test_the_container_stays_while_its_deployment_runs_and_goes_with_it(site: Site) -> None:
+    deployment = site.deploy({"db": service(), "other": container("sleep", "600")})
+    asked = {"actor": "", "name": "alice"}
+    has_started(site, deployment, 1, times=1)
+    inside(site, deployment, "touch /crash")
+    site.until(lambda: row(deployment, "db").attempt == 2, "the crash")
+    reconciliation.compare(site.node)
+    has_started(site, deployment, 2, times=2)
+
+    site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
+    allocation_restart_ask(row(deployment, "db"), **asked)
+    has_started(site, deployment, 3, times=3)
+
+    def stop() -> None:
+        site.until(Deployment.objects.filter(status=states.RUNNING).exists, "Running")
+        allocation_stop_ask(row(deployment, "db"), **asked)
+        site.until(lambda: row(deployment, "db").status == "terminated", "the stop")
+        reconciliation.compare(site.node)
+
+    stop()
+    allocation_start_ask(row(deployment, "db"), **asked)
+    has_started(site, deployment, 4, times=4)
+
+    stop()
+    shut_down(site, deployment)
+    assert site.docker.executions(site.node.identity.did) == []

@@ -1,0 +1,176 @@
+"""What an image or a file declares as a volume is one: on the real engine, with the worker's turns taken by hand."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.utils import timezone
+from docker import DockerClient
+
+from deployments.allocation.services.control import allocation_restart_ask
+from deployments.models import Deployment
+from deployments.rules import states
+from deployments.services.advance import deployment_advance
+from deployments.services.removal import deployments_delete
+from deployments.services.start import deployment_start
+from deployments.services.stop import stop_ask
+from node.models import Volume
+from tests.integration.turns import Site, container, row, site
+from tests.unit.deployments import world
+from workers.allocation import services as run
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.images.pull import obtain
+from workers.executors.docker.starting import volumes
+from workers.volume.services import SIZES
+
+pytestmark = pytest.mark.django_db(transaction=True)
+__all__ = ["site"]
+
+MAKE = "mkdir -p /db/sub; echo seed > /db/rows; echo image > /db/sub/own; chown -R 70:71 /db; chmod 750 /db"
+
+
+@pytest.fixture(scope="module")
+def image(docker_client: DockerClient, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """An image with `VOLUME /db`, whose files belong to the user 70."""
+    lock = tmp_path_factory.mktemp("lock") / "image"
+    obtain(
+        Engine(), REFERENCE, lock_path=lock, timeout_s=60, progress=lambda text: None, cancelled=lambda: False
+    )
+    made = docker_client.containers.run(REFERENCE, ["sh", "-c", MAKE], detach=True, network_mode="none")
+    made.wait()
+    repository = f"dms-test/{uuid.uuid4().hex}"
+    made.commit(repository=repository, tag="1", changes="VOLUME /db")
+    made.remove()
+    yield f"{repository}:1"
+    docker_client.images.remove(f"{repository}:1")
+
+
+class Shop:
+    """Deployments of one owner and name with the allocation `db`."""
+
+    def __init__(self, site: Site, image: str) -> None:
+        self.site, self.image, self.owner = site, image, world.make_owner()
+
+    def submit(
+        self, *, execution: dict[str, Any] | None = None, replace: bool = False, **more: Any
+    ) -> Deployment:
+        tree = container("sleep", "600", **more)
+        tree["execution"] |= {"image": self.image} | (execution or {})
+        made = world.submit(
+            self.site.node, self.owner, world.ensemble({"db": tree}), name="shop", replace_same=replace
+        )
+        deployment_advance(made.pk)
+        return made
+
+    def deploy(self, **asked: Any) -> Deployment:
+        return self.reaches(self.submit(**asked), states.RUNNING)
+
+    def reaches(self, deployment: Deployment, *status: str) -> Deployment:
+        self.site.until(Deployment.objects.filter(pk=deployment.pk, status__in=status).exists, str(status))
+        return Deployment.objects.get(pk=deployment.pk)
+
+    def stop(self, deployment: Deployment) -> None:
+        stop_ask(deployment, "enough")
+        self.reaches(deployment, *states.TERMINAL)
+
+    def start(self, deployment: Deployment) -> None:
+        deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+
+    def restart(self, deployment: Deployment) -> None:
+        before = row(deployment, "db")
+        allocation_restart_ask(before, actor="", name="alice")
+        again = deployment.allocations.filter(status="running", attempt=before.attempt + 1)
+        self.site.until(again.exists, "the restart")
+
+    def sh(self, deployment: Deployment, line: str) -> list[str]:
+        key = row(deployment, "db").execution_id
+        code, said = self.site.docker.run_inside(key, ["sh", "-c", line], timeout_s=30, max_bytes=999)
+        assert code == 0, said
+        return said.decode().split()
+
+
+@pytest.fixture
+def shop(image: str, site: Site) -> Shop:
+    return Shop(site, image)
+
+
+def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None:
+    declares = {"unnamed_volumes": ["/cache"], "read_only": True}
+    first = shop.deploy(execution=declares)
+    assert shop.sh(first, "stat -c %u:%g:%a /db /db/rows") == ["70:71:750", "70:71:644"]
+    write = "echo row >> /db/rows; echo hit >> /cache/hits"
+    shop.sh(first, write)
+    shop.restart(first)
+    shop.sh(first, write)
+    shop.stop(first)
+    shop.start(first)
+    shop.sh(shop.reaches(first, states.RUNNING), write)
+    second = shop.deploy(execution=declares | {"environment": ["VERSION=2"]}, replace=True)
+    assert shop.sh(second, "cat /db/rows /cache/hits") == ["seed", *["row"] * 3, *["hit"] * 3]
+    assert sorted(Volume.objects.values_list("destination", flat=True)) == ["/cache", "/db"]
+
+    shop.stop(second)
+    deployments_delete([second.pk], actor="")
+    assert not Volume.objects.filter(delete_wanted=True).exists()
+    deployments_delete([first.pk], actor="")
+    assert Volume.objects.filter(delete_wanted=True).count() == 2
+
+
+def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
+    small = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "4MiB"}}
+    deployment = shop.deploy(resources=small)
+    shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
+    SIZES.measure(Volume.objects.get())
+    volume, db = Volume.objects.get(), row(deployment, "db")
+    run.enforce_disk(db, volume.charges[db.pk])
+    ended = row(deployment, "db")
+    assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
+
+
+def test_deployments_that_run_at_once_have_one_each(shop: Shop) -> None:
+    first, second = shop.submit(), shop.submit()
+    for deployment, word in ((first, "first"), (second, "second")):
+        shop.sh(shop.reaches(deployment, states.RUNNING), f"echo {word} >> /db/rows")
+    shop.stop(first)
+    shop.stop(second)
+    shop.start(first)
+    assert shop.sh(shop.reaches(first, states.RUNNING), "cat /db/rows") == ["seed", "first"]
+
+    third = shop.deploy()
+    assert shop.sh(third, "cat /db/rows") == ["seed", "second"]
+    shop.start(second)
+    shop.reaches(second, states.FAILED)
+    assert f"shop ({third.pk[:8]}) has not ended, and has its volume" in row(second, "db").detail
+
+
+def test_a_named_volume_inside_keeps_its_files_and_one_at_the_same_place_counts_alone(shop: Shop) -> None:
+    before = shop.deploy(execution={"image": REFERENCE}, volumes=["data:/db/sub"])
+    shop.sh(before, "echo mine > /db/sub/own")
+    inside = shop.deploy(volumes=["data:/db/sub"], replace=True)
+    assert shop.sh(inside, "cat /db/rows /db/sub/own") == ["seed", "mine"]
+    same = shop.deploy(volumes=["data:/db/"], replace=True)
+    assert shop.sh(same, "cat /db/own") == ["mine"]
+    assert [item["src"] for item in row(same, "db").spec["volume"]] == ["data"]
+
+
+@pytest.mark.parametrize("then", ["restart", "replace"])
+def test_a_container_of_the_release_before_hands_the_engines_volume_over(
+    shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, then: str
+) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr(volumes, "declared", lambda *_: [])
+        deployment = shop.deploy()
+    shop.sh(deployment, "echo row >> /db/rows")
+    (running,) = docker_client.containers.list(filters={"label": f"dms.deployment={deployment.pk}"})
+    (anonymous,) = running.attrs["Mounts"]
+    if then == "restart":
+        shop.restart(deployment)
+    else:
+        deployment = shop.deploy(replace=True)
+    assert shop.sh(deployment, "cat /db/rows; stat -c %u /db") == ["seed", "row", "70"]
+    assert not docker_client.volumes.list(filters={"name": anonymous["Name"]})
+    assert len(docker_client.containers.list(all=True, filters={"ancestor": shop.image})) == 1

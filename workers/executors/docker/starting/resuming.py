@@ -1,0 +1,161 @@
+"""Starts the next attempt of an allocation in the container of the attempt before, so that its files stay.
+
+The container gets the name of the new execution. Its labels cannot change and its log goes on, so a small file with
+that name says whose it is now and where the new attempt begins.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+
+from docker.errors import APIError
+
+from deployments.logs.rules.query import LogQuery
+from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutionRequest
+from workers.executors.docker import logs
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import KEPT, PASSING, container_name
+
+EXECUTION = f"{LABEL}.execution"
+EPOCH = datetime.fromtimestamp(0, UTC)
+# The two streams of a log may be slightly out of order, so the latest time is among its last few lines.
+LAST_LINES = 20
+CHANGED = (
+    "it has a new container without the files of the one before, because its secrets or settings have changed"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Resumed:
+    """An attempt in an older container: when that container was started last, and when its log had ended."""
+
+    execution_id: str
+    started_before: str
+    log_after_ns: int
+
+
+def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
+    """Return a digest of what a container cannot change once it exists."""
+    mounts = sorted((str(mount.source), mount.destination, mount.read_only) for mount in request.mounts)
+    given = (request.params, request.ports, request.hosts, request.scripts, request.covers.pairs)
+    text = json.dumps([given, request.dns_name, mounts, surroundings], sort_keys=True, default=repr)
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+class Resumptions:
+    """The containers of a node that serve a later attempt than the one for which they were created.
+
+    `forget` drops what the executor has stored about an execution.
+    """
+
+    def __init__(self, engine: Engine, node_did: str, folder: Path, forget: Callable[[str], None]) -> None:
+        self._engine = engine
+        self._node_did = node_did
+        self._folder = folder
+        self._forget = forget
+
+    def of(self, name: str) -> Resumed | None:
+        """Return the attempt that the container of this name serves; None if that is the one in its labels."""
+        try:
+            return Resumed(**json.loads((self._folder / name.lstrip("/")).read_text()))
+        except (OSError, ValueError):
+            return None
+
+    def drop(self, name: str) -> None:
+        """Forget the attempt of a container that is gone or has another name."""
+        (self._folder / name).unlink(missing_ok=True)
+
+    def execution_id(self, name: str, labels: Mapping[str, Any]) -> str:
+        """Return the execution that a container serves now."""
+        resumed = self.of(name)
+        return resumed.execution_id if resumed else str(labels.get(EXECUTION, ""))
+
+    def listed(self, document: Mapping[str, Any]) -> str:
+        """Return the execution of a container in the engine's list.
+
+        A container whose file is lost, as after a restore, gets its first name again. Nobody would find it otherwise.
+        """
+        name, labels = str((document.get("Names") or [""])[0]).lstrip("/"), document.get("Labels") or {}
+        execution_id = self.execution_id(name, labels)
+        own = labels.get(f"{LABEL}.node") == self._node_did
+        if own and KEPT in labels and name != (first := container_name(self._node_did, execution_id)):
+            with self._engine.errors("renaming the container"), suppress(APIError):
+                self._engine.client().rename(name, first)
+        return execution_id
+
+    def log_since(self, name: str) -> datetime | None:
+        """Return the time at which the log of the container's present attempt begins; None for all of it."""
+        resumed = self.of(name)
+        return EPOCH + timedelta(microseconds=resumed.log_after_ns // 1000 + 1) if resumed else None
+
+    def present(self, document: dict[str, Any]) -> dict[str, Any]:
+        """Return an inspected container as if it had been created for its present attempt."""
+        if resumed := self.of(str(document.get("Name", ""))):
+            labels = document["Config"]["Labels"]
+            labels |= {
+                EXECUTION: resumed.execution_id,
+                NOTES: labels.get(NOTES, "").replace(CHANGED, "").strip(),
+            }
+            if document["State"].get("StartedAt") == resumed.started_before:
+                document["State"] = {"Status": "created"}
+        return document
+
+    def take_over(self, request: ExecutionRequest, digest: str) -> bool:
+        """Give the execution the container of an earlier attempt, if it has the fingerprint `digest`.
+
+        Remove the allocation's other containers. Return whether the files of one were lost that way.
+        """
+        client, name = self._engine.client(), container_name(self._node_did, request.execution_id)
+        marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.allocation={request.allocation_id}", KEPT]
+        listed = client.containers(all=True, filters={"label": marks})
+        if any(f"/{name}" in one["Names"] for one in listed):
+            return False  # a worker before this one came further
+        taken = False
+        for one in listed:
+            fits = request.resumes and one["Labels"][KEPT] == digest and one["State"] in ("exited", "running")
+            if fits and not taken:
+                self._rename(one["Id"], request.execution_id)
+                self._forget(self.execution_id(one["Names"][0], one["Labels"]))
+                taken = True
+            else:
+                self._remove(one)
+        return request.resumes and not taken and any(one["State"] != "created" for one in listed)
+
+    def clear(self, deployment_id: str) -> None:
+        """Remove the containers of an ended deployment that waited for an attempt, or through which files passed."""
+        marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}"]
+        with self._engine.errors("removing the deployment's containers"):
+            for one in self._engine.client().containers(all=True, filters={"label": marks}):
+                labels = one["Labels"]
+                if one["State"] in ("created", "exited") and (
+                    KEPT in labels or labels.get(EXECUTOR) == PASSING
+                ):
+                    self._remove(one)
+
+    def _remove(self, listed: Mapping[str, Any]) -> None:
+        try:
+            self._engine.client().remove_container(listed["Id"], v=True, force=True)
+        except APIError as error:
+            if error.status_code not in (404, 409):  # gone, or being removed
+                raise
+        self._forget(self.execution_id(listed["Names"][0], listed["Labels"]))
+
+    def _rename(self, container: str, execution_id: str) -> None:
+        client, name = self._engine.client(), container_name(self._node_did, execution_id)
+        if client.inspect_container(container)["State"].get("Running"):
+            client.stop(container, timeout=0)  # its attempt was given up while the node was lost
+        last = logs.read(self._engine, container, LogQuery(tail=LAST_LINES, timestamps=True), lambda: False)
+        after_ns = max((at_ns for pieces in last for at_ns, _, _ in pieces), default=0)
+        started = str(client.inspect_container(container)["State"]["StartedAt"])
+        self._folder.mkdir(parents=True, exist_ok=True)
+        temporary = self._folder / f"{name}.new"
+        temporary.write_text(json.dumps(asdict(Resumed(execution_id, started, after_ns))))
+        temporary.replace(self._folder / name)
+        client.rename(container, name)

@@ -1,0 +1,60 @@
+"""Changes the limits of processor time and memory of a container that exists.
+
+The engine prepares a container with the container's own share of the processor. With 0.05 cores that takes a second.
+So most containers start with a whole core, and get their limit afterwards.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from docker.errors import APIError
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.base import ExecutionRequest
+from workers.executors.docker.engine import Engine, words
+
+STARTING_NANO_CPUS = 1_000_000_000
+CHANGEABLE = ("NanoCpus", "CpuShares", "Memory", "MemorySwap", "MemoryReservation")
+RUNC = ("runc", "io.containerd.runc.v2")
+# How the engine and its runtime say that there is nothing left to limit.
+HAS_ENDED = ("stopped container", "container not running")
+
+
+def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
+    """Say whether the container may get its limit after its start.
+
+    An update writes the rules for devices again, without those that a hook or another runtime has added. The container
+    would lose its GPU that way. The name of a device may stand for such hooks, too.
+    """
+    plain = not request.gpus and not request.params.get("devices")
+    return plain and not engine.is_podman and next(iter(engine.runtimes), "") in RUNC
+
+
+def renew(engine: Engine, container: Mapping[str, Any], wanted: Mapping[str, Any]) -> None:
+    """Give an inspected container that does not run the limits in the HostConfig `wanted`."""
+    limits = {key: wanted[key] for key in CHANGEABLE if key in wanted}
+    if not engine.is_podman and any(container["HostConfig"].get(key) != limits[key] for key in limits):
+        update(engine, str(container["Id"]), limits)
+
+
+def update(engine: Engine, container: str, limits: Mapping[str, int]) -> None:
+    """Set limits of a container. Harmless when it has just ended."""
+    with engine.errors("setting its limits"):
+        try:
+            engine.open(
+                "POST",
+                f"/containers/{container}/update",
+                params={},
+                headers={"Content-Type": "application/json"},
+                data=json.dumps(limits).encode(),
+                read_timeout_s=NUMBERS.docker_timeout_s,
+            ).close()
+        except APIError as error:
+            # A short task may have ended already, even if the engine has not noted that yet.
+            if any(mark in words(error) for mark in HAS_ENDED):
+                return
+            if engine.client().inspect_container(container)["State"].get("Running"):
+                raise

@@ -1,0 +1,128 @@
+"""The volumes that an image declares, and the first content of new volumes.
+
+The node mounts a folder of its own wherever the engine would make an anonymous volume, which would go with its
+container. Files travel through the engine, which may give them any owner even if the site may not.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from docker.errors import NotFound
+
+from deployments.ensemble.members.container import UNNAMED
+from workers.executors.base import (
+    EXECUTOR,
+    LABEL,
+    ExecutionRequest,
+    ExecutorError,
+    Mount,
+    NotRescued,
+    Unnamed,
+)
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
+from workers.volume.folders import is_reserved
+
+
+def declared(engine: Engine, request: ExecutionRequest, image: Mapping[str, Any]) -> list[str]:
+    """Return the paths that the image or the ensemble declares as volumes, and at which nothing else is mounted."""
+    asked = [*((image.get("Config") or {}).get("Volumes") or ()), *(request.params.get(UNNAMED) or ())]
+    in_memory = [str(folder).partition(":")[0] for folder in request.params.get("tmpfs") or ()]
+    taken = {_plain(path) for path in (*in_memory, *(mount.destination for mount in request.mounts))}
+    return _possible(engine, {_plain(str(path)) for path in asked} - taken)
+
+
+def _plain(path: str) -> str:
+    return posixpath.normpath(f"/{path.lstrip('/')}")
+
+
+def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:
+    """Return the paths at which the node can mount its folders. An engine on another machine does not see them."""
+    return sorted(path for path in paths if engine.is_local and path != "/" and not is_reserved(path))
+
+
+def fill(engine: Engine, container: Mapping[str, Any], mounts: Iterable[Mount]) -> None:
+    """Copy what the image of an inspected container has at each mount into the mount's volume.
+
+    The container itself cannot serve: its mounts hide the image's files, and one mount may lie inside another.
+    """
+    with engine.errors("filling a new volume"), _unstarted(engine, container) as bare:
+        for mount in mounts:
+            _copy(engine, container, bare, mount)
+
+
+def rescue(engine: Engine, container: Mapping[str, Any], unnamed: Unnamed, alive: Callable[[], None]) -> None:
+    """Copy the engine's anonymous volumes of an ended container, which release 0.2 has started, into the node's.
+
+    If that is impossible, the container goes and the engine's volumes stay. NotRescued names them.
+    """
+    mounted = container.get("Mounts") or ()
+    names = {str(one["Destination"]): str(one["Name"]) for one in mounted if one.get("Type") == "volume"}
+    paths = _possible(engine, names)
+    if not paths:
+        return
+    try:
+        with engine.errors("copying its volumes"):
+            for mount in unnamed(paths):
+                _copy(engine, container, str(container["Id"]), mount, alive)
+    except (ExecutorError, OSError) as error:
+        with engine.errors("removing the container"):
+            engine.client().remove_container(container["Id"], force=True)
+        left = ", ".join(f"{names[path]} ({path})" for path in paths)
+        raise NotRescued(f"{error}; the files stay in the container engine's volumes {left}") from error
+
+
+def _copy(
+    engine: Engine,
+    container: Mapping[str, Any],
+    source: str,
+    mount: Mount,
+    alive: Callable[[], None] = lambda: None,
+) -> None:
+    """Copy the folder that the container `source` has at the mount's place into its volume, with owners and rights."""
+    client = engine.client()
+    try:
+        content, facts = client.get_archive(source, mount.destination)
+        if target := facts.get("linkTarget"):
+            _drain(content)
+            content, facts = client.get_archive(source, target)
+    except NotFound:
+        return  # there is nothing at that place
+    if not facts["mode"] & GO_FOLDER:
+        _drain(content)
+        return
+
+    def chunks() -> Iterator[bytes]:
+        for chunk in content:
+            alive()
+            yield chunk
+
+    # The archive's first entry is the folder itself, so the volume gets its owner and rights, too.
+    bind = {"Type": "bind", "Source": str(mount.source), "Target": f"/{FOLDER}/{facts['name']}"}
+    with _unstarted(engine, container, bind) as writer:
+        client.put_archive(writer, f"/{FOLDER}", chunks())
+
+
+def _drain(content: Iterable[bytes]) -> None:
+    """Read an archive to its end: until then the engine answers nothing else about its container."""
+    for _ in content:
+        continue
+
+
+@contextmanager
+def _unstarted(engine: Engine, like: Mapping[str, Any], *mounts: Mapping[str, str]) -> Iterator[str]:
+    """Give a container of the same image that never starts. If the worker is killed, it goes with the deployment."""
+    client, marks = engine.client(), like["Config"]["Labels"]
+    labels = {key: marks[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {EXECUTOR: PASSING}
+    host = {"Mounts": mounts, "NetworkMode": "none"}
+    document = {"Image": like["Image"], "Cmd": ["-"], "Labels": labels, "HostConfig": host}
+    made = str(client.create_container_from_config(document)["Id"])  # type: ignore[no-untyped-call]
+    try:
+        yield made
+    finally:
+        with suppress(NotFound):
+            client.remove_container(made, v=True, force=True)
