@@ -14,11 +14,13 @@ from rest_framework.response import Response
 from capabilities.caller import identity_of
 from capabilities.paging import under
 from deployments.manifest import manifest_of
+from deployments.messages import PUBLIC_SAYS
 from deployments.models import (
     UNLISTED,
     Deployment,
     DeploymentEvent,
 )
+from deployments.open.selectors import Publication, publications
 from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
 from deployments.rules import states
@@ -50,6 +52,16 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     )
     owner_name = serializers.CharField(source="owner.name", read_only=True)
     needed = serializers.SerializerMethodField()
+    public = serializers.SerializerMethodField(help_text=PUBLIC_SAYS)
+
+    def get_public(self, row: Deployment) -> list[dict[str, Any]]:
+        """Return its publications."""
+        return [one.document() for one in self._publications.get(row.pk, ())]
+
+    @cached_property
+    def _publications(self) -> dict[str, list[Publication]]:
+        """The publications of all rows of the page, or of the one row."""
+        return publications(row.pk for row in getattr(self.parent, "instance", None) or [self.instance])
 
     def get_needed(self, row: Deployment) -> dict[str, Any]:
         """Return what it needs: `cpu_cores`, `ram_bytes`, `disk_bytes`, `gpus`; empty when it has ended."""
@@ -106,6 +118,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "outcome",
             "reason",
             "needed",
+            "public",
             "only_tasks",
             "attempt",
             "metadata",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from typing import Any
 
 from django.db import transaction
 from django.db.models import TextField, Value
@@ -19,6 +20,7 @@ from deployments.allocation.services.control import allocation_start_ask
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
+from deployments.open.selectors import publications, publications_of
 from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
 from deployments.remote.services.shares import shares_ask_end
@@ -83,6 +85,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         warnings=warnings,
         volumes=[data["volume"] for data in told if "volume" in data],
         replaced=[data["replaced"] for data in told if "replaced" in data],
+        public=_public(deployment.pk) if any("public" in data for data in told) else None,
     )
 
 
@@ -126,6 +129,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
     return messages.DeploymentListResponse(
         deployments={key: status for key, status, _ in page},
         outcomes={key: outcome for key, _, outcome in page if outcome} or None,
+        public=sorted(publications(key for key, _, _ in page)) or None,
         total=rows.count(),
     )
 
@@ -144,7 +148,12 @@ def deployment_status(call: Call, request: messages.DeploymentRequest) -> messag
         unreached=unreached(deployment) or None,
         error=deployment.reason,
         queue=_queue(deployment),
+        public=_public(deployment.pk),
     )
+
+
+def _public(deployment_id: str) -> list[dict[str, Any]] | None:
+    return [one.document() for one in publications_of(deployment_id)] or None
 
 
 def _queue(deployment: Deployment) -> messages.QueuePlace | None:

@@ -13,6 +13,9 @@ from deployments.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import OUTCOMES
 from node.actors.rules.message import Message
 
+PUBLIC_SAYS = (
+    "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
+)
 OUTCOME_SAYS = f"How the deployment has ended: {', '.join(OUTCOMES)}; left out until it ends."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
 UNREACHED_SAYS = "Sites and nodes that could not be told yet to stop their part of the deployment."
@@ -85,6 +88,7 @@ class NewDeploymentResponse(Message):
         alias="Volumes",
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one).",
     )
+    public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
 
 
 class DeploymentListRequest(Message):
@@ -109,6 +113,9 @@ class DeploymentListResponse(Message):
     deployments: dict[str, str] = Field(alias="Deployments")
     outcomes: dict[str, str] | None = Field(
         None, alias="Outcomes", description="How each of them ended, by id; only those that have ended."
+    )
+    public: list[str] | None = Field(
+        None, alias="Public", description="The ids of those with a port that people open without a login."
     )
     total: int = Field(0, alias="Total")
 
@@ -137,6 +144,7 @@ class DeploymentStatusResponse(Message):
     unreached: list[str] | None = Field(None, alias="Unreached", description=UNREACHED_SAYS)
     error: str = Field("", alias="Error")
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
+    public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
 
 
 class DeploymentManifestResponse(Message):

@@ -19,6 +19,7 @@ from deployments.allocation.views import STATS, figures
 from deployments.ensemble import Parsed, Problem, parse
 from deployments.ensemble.keywords import keywords
 from deployments.models import Deployment
+from deployments.open.selectors import publications_of
 from deployments.pages.detail import deployment_page
 from deployments.pages.examples import examples
 from deployments.pages.listing import ORCHESTRATED, SHOWN_STATES, listing
@@ -89,6 +90,7 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "may_delete": invocation.may(identity, DELETE) and not lacks_on(identity, deployment, DELETE),
         "sees_peers": invocation.may(identity, SEES_PEERS),
         "sharing": _sharing(identity, deployment),
+        "public": publications_of(deployment.pk),
         "may_leave": deployment.pk in levels_of(identity),
     }
     return render(request, "deployments/detail.html", context)

@@ -414,6 +414,7 @@ class Numbers(BidNumbers):
     open_timeout_s: float = 10.0
     open_ticket_lifetime_s: float = 3_600.0
     visit_ticket_lifetime_s: float = 30.0
+    publication_passed_on_s: float = 86_400.0  # after its end, a published deployment may get a next version
     visit_recheck_s: float = 5.0  # for new requests; account changes apply at once
     visit_handshake_s: float = 120.0  # a notebook accepts a WebSocket only when its kernel runs
     visit_connections_kept: int = 16  # idle ones to each port

@@ -132,7 +132,7 @@ def image_item(row: Image, users: Users) -> ImageItem:
         brought=row.brought,
         owner=row.owner.did if row.owner else "",
         owner_name=str(row.owner) if row.owner else "",
-        team=str(row.team) if row.team else "",
+        team=getattr(row, "team", None) or "",
         created_at=row.created_at.isoformat(),
         used_at=row.used_at.isoformat(),
         allocations=users.allocations,

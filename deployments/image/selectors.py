@@ -5,17 +5,20 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from django.db.models import Q, QuerySet
+from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
+from django.db.models.functions import Concat
 
 from capabilities.models import Identity
-from capabilities.people.services import team_ids, team_lacks
+from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from deployments.ensemble.members.container import BUILD
 from deployments.image.rules import image_of
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.selectors import allocations_visible_to
+from deployments.selectors import visible_to
+from deployments.sharing.selectors import team_share_lacks
+from deployments.waiting import Unplaced, unplaced
 from node.image.rules import asked_for
 from node.models import Image, Node
 from node.volume.people import keeper
@@ -34,23 +37,35 @@ class Users:
 
 
 def images_visible_to(identity: Identity) -> QuerySet[Image]:
-    """Return the images that the site pulled for this identity or its teams. Administrators see all images."""
-    rows = Image.objects.filter(delete_wanted=False).select_related("node", "owner", "team__organisation")
+    """Return the images that the site pulled for this identity or its teams. Administrators see all images.
+
+    The team of an image is the one with which the deployment that brought it is shared now. Each row has its name as
+    `team`.
+    """
+    shared = Deployment.objects.filter(team__isnull=False, delete_wanted=False)
+    named = Concat("team__organisation__name", Value("/"), "team__name")
+    team = shared.filter(pk=OuterRef("pulled_for")).values_list(named)
+    rows: QuerySet[Image] = Image.objects.annotate(team=Subquery(team, output_field=CharField()))
+    rows = rows.filter(delete_wanted=False).select_related("node", "owner")
     if bound_to(identity):
         return rows.none()
-    return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+    if sees_all(identity):
+        return rows
+    of_teams = shared.filter(team__in=team_ids(identity)).values("pk")
+    return rows.filter(Q(owner=identity) | Q(pulled_for__in=of_teams))
 
 
 def demand_on_image(identity: Identity, image: Image, path: str) -> None:
-    """Raise Refusal if the identity's role in the image's team lacks the capability `path`."""
-    if image.team_id is None or image.owner_id == identity.pk or sees_all(identity):
+    """Raise Refusal unless the share and the identity's role in the team include the behavior `path`."""
+    if image.owner_id == identity.pk or sees_all(identity):
         return
-    if why := team_lacks(identity, image.team_id, path):
+    deployment = Deployment.objects.filter(pk=image.pulled_for).first()
+    if why := team_share_lacks(identity, deployment, path) if deployment else f"it belongs to {image.owner}":
         raise Refusal(
             "not_authorized",
             f"{identity} may not invoke {path} on the image {image}: {why}",
             status=403,
-            hint=f"ask an admin of the organisation for a role in the team that includes {path}",
+            hint=f"ask {image.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,
         )
 
@@ -62,6 +77,15 @@ def images_used_on(node: Node) -> set[str]:
     )
     names = rows.order_by().values_list("spec__execution__params__image", flat=True).distinct()
     return {*map(str, names), *_built(rows).values()}
+
+
+def images_awaited_on(node: Node) -> set[str]:
+    """Return the names of the images that waiting deployments will use if they come to the node."""
+    return {_awaited(one) for one in unplaced() if one.may_come_to(node)} - {""}
+
+
+def _awaited(one: Unplaced) -> str:
+    return str(one.spec["execution"]["params"].get("image", "")) if one.spec["executor"] == "docker" else ""
 
 
 def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
@@ -76,7 +100,7 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
 
 
 def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
-    """Return what uses each image now, as far as `identity` may see it."""
+    """Return what uses each image now or waits to, as far as `identity` may see it."""
     whole = sees_all(identity)
     found = {
         row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
@@ -88,17 +112,20 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     rows = Allocation.objects.filter(node__in=list(nodes), executor="docker")
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
     built = _built(rows)
-    names = rows.values_list("pk", "node_id", "spec__execution__params__image")
-    lines = [(pk, node_id, built.get(pk, reference)) for pk, node_id, reference in names]
-    seen = set(
-        allocations_visible_to(identity)
-        .filter(pk__in=[pk for pk, _, _ in lines])
-        .values_list("pk", flat=True)
-    )
-    for pk, node_id, reference in lines:
+    names = rows.values_list("pk", "deployment_id", "node_id", "spec__execution__params__image")
+    lines = [(pk, deployment, node_id, built.get(pk, name)) for pk, deployment, node_id, name in names]
+    machines = {row.node for row in images}
+    lines += [
+        (one.key, one.deployment_id, node.pk, _awaited(one))
+        for one in unplaced()
+        for node in machines
+        if one.may_come_to(node)
+    ]
+    seen = set(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", flat=True))
+    for pk, deployment, node_id, reference in lines:
         there = nodes[node_id]
         for key in asked_for([str(reference)], {name: row.names for name, row in there.items()}):
-            if pk in seen:
+            if deployment in seen:
                 found[there[key].pk].allocations.append(pk)
             else:
                 found[there[key].pk].others += 1

@@ -12,8 +12,10 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
-from deployments.models import Allocation
-from deployments.open.publishing import PUBLISH, domain_set, publish
+from deployments.models import Access, Allocation
+from deployments.open.publishing import domain_set, publish
+from deployments.open.rules import PUBLISH
+from deployments.open.selectors import access_at
 from deployments.open.services import OPEN, Ticket, not_running
 from deployments.open.visits import address_of
 from deployments.selectors import allocation_of, deployment_get
@@ -137,7 +139,8 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
     if request.domain is not None:
         domain_set(address, request.domain)
     if request.access is not None:
-        link = publish(address, request.access, call.now + timedelta(seconds=request.link_for_s))
+        ends_at = call.now + timedelta(seconds=request.link_for_s)
+        link = publish(address, deployment, request.access, by=call.invoker, link_ends_at=ends_at)
         path = f"/.dms/enter?link={link}" if link else path
         record(
             deployment,
@@ -146,9 +149,12 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
             allocation=allocation,
             actor=call.invoker.did,
         )
+    access = access_at(address, deployment.pk)
     return PublishResponse(
-        access=address.access,
-        link_ends_at=address.link_ends_at.isoformat() if address.link_ends_at else "",
+        access=access,
+        link_ends_at=address.link_ends_at.isoformat()
+        if address.link_ends_at and access == Access.LINK
+        else "",
         path=path,
         web_name=address.name,
         web_domain=settings.DMS_APPS_DOMAIN,

@@ -34,6 +34,22 @@ class WebAddress(models.Model):
     access = models.CharField(
         max_length=10, choices=Access.choices, default=Access.LOGIN, help_text="The people who may open it."
     )
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.SET_NULL,
+        related_name="+",
+        null=True,
+        blank=True,
+        help_text="The published one. For every other deployment of the name, people need a login.",
+    )
+    published_by = models.ForeignKey(
+        Identity,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        null=True,
+        blank=True,
+        help_text="The publication counts while they may publish the deployment.",
+    )
     link_digest = models.CharField(max_length=64, blank=True, editable=False)
     link_ends_at = models.DateTimeField(null=True, blank=True)
     domain = models.CharField(

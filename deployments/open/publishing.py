@@ -7,34 +7,80 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from datetime import datetime
+from collections.abc import Iterable
+from datetime import datetime, timedelta
 
 from django.conf import settings
 from django.db import IntegrityError, transaction
+from django.db.models import Exists, OuterRef, Q
 
+from capabilities.models import Identity
 from capabilities.rules.hosts import loopback
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Access, WebAddress
-from deployments.open.rules import domain_named, secret_digest
+from deployments.ensemble.manifest import manifest_key
+from deployments.ensemble.model import Ensemble
+from deployments.models import Access, Deployment, WebAddress
+from deployments.open.rules import domain_named, public_words, secret_digest
+from deployments.open.selectors import addresses, is_public
+from deployments.services.teams import rights_changed
+from deployments.services.timeline import announce, record
 
-PUBLISH = "/dms/node/deployment/publish"
 
-
-def publish(address: WebAddress, access: str, link_ends_at: datetime | None) -> str:
-    """Set who may open the address. For `link`, return the secret of a new link; former links end."""
+def publish(
+    address: WebAddress, deployment: Deployment, access: str, *, by: Identity, link_ends_at: datetime | None
+) -> str:
+    """Set who may open the deployment at the address. For `link`, return the secret of a new link; former links end."""
     link = secrets.token_urlsafe(32) if access == Access.LINK else ""
     address.access, address.link_digest = access, secret_digest(link) if link else ""
     address.link_ends_at = link_ends_at if link else None
-    address.save(update_fields=["access", "link_digest", "link_ends_at"])
+    address.deployment, address.published_by = (None, None) if access == Access.LOGIN else (deployment, by)
+    address.save(update_fields=["access", "link_digest", "link_ends_at", "deployment", "published_by"])
+    rights_changed(Identity.objects.filter(pk=address.owner_id))
+    announce(deployment)
     return link
 
 
-def open_to_all(address: WebAddress, link: str, now: datetime) -> bool:
-    """Say whether a visitor without a login may open the address, perhaps with the secret of a link."""
-    if address.access != Access.LINK:
-        return address.access == Access.EVERYBODY
-    in_time = address.link_ends_at is not None and address.link_ends_at > now
-    return in_time and hmac.compare_digest(secret_digest(link), address.link_digest)
+def open_to_all(address: WebAddress, deployment_id: str | None, link: str, now: datetime) -> bool:
+    """Say whether a visitor without a login may open the deployment, perhaps with the secret of a link."""
+    if address.deployment_id != deployment_id or not is_public(address, now):
+        return False
+    return address.access == Access.EVERYBODY or hmac.compare_digest(secret_digest(link), address.link_digest)
+
+
+def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
+    """Move the publications of the former version to a new deployment, and say so on its timeline.
+
+    The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
+    A second copy stays private, and so does a deployment that only uses the name of an old one again.
+    """
+    lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
+    names = {manifest_key(node.name, name) for node in ensemble.nodes.values() for name in node.allocations}
+    rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
+    for address in rows:
+        old = address.deployment
+        if old is None or address.allocation not in names or not is_public(address, now):
+            continue
+        if replaces or (old.completed_at > lately if old.completed_at else old.stop_wanted):
+            WebAddress.objects.filter(pk=address.pk).update(deployment=new, published_by=new.owner)
+            words = public_words(address.allocation, address.port, address.link_ends_at)
+            record(new, "notice", f"public, as the former version was: {words}", public=True)
+        else:
+            text = f"port {address.port} of {address.allocation} is not public; that of {old} is"
+            record(new, "notice", text)
+
+
+def publications_end(deleted: Iterable[Deployment]) -> None:
+    """End the publications of deployments that are marked as deleted. A domain goes with the last one of its name."""
+    rows = list(deleted)
+    WebAddress.objects.filter(deployment__in=rows).update(
+        access=Access.LOGIN, link_digest="", link_ends_at=None, deployment=None, published_by=None
+    )
+    left = Deployment.objects.filter(
+        owner=OuterRef("owner"), name=OuterRef("deployment_name"), delete_wanted=False
+    )
+    named = WebAddress.objects.filter(domain__isnull=False, owner__in={row.owner_id for row in rows})
+    named.filter(Q(only__in=[row.pk for row in rows]) | ~Exists(left)).update(domain=None)
 
 
 def domain_set(address: WebAddress, domain: str) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 import re
 import unicodedata
+from datetime import datetime
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
 
+PUBLISH: Final = "/dms/node/deployment/publish"
 # The first release that lets other sites connect to ports.
 OPEN_SINCE: Final = "0.2.0"
 # The most bytes in one message that carries a part of a connection.
@@ -29,6 +31,16 @@ def _label(text: str) -> str:
     """Return the text as a part of a host name."""
     plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().lower()
     return re.sub(r"[^a-z0-9]+", "-", plain).strip("-")[:LABEL_MAX].strip("-")
+
+
+def public_words(allocation: str, port: int, link_ends_at: datetime | None) -> str:
+    """Return the sentence about a published port. Only a publication by link has an end."""
+    who, until = (
+        ("anybody with the link", f" until {link_ends_at:%Y-%m-%d %H:%M} UTC")
+        if link_ends_at
+        else ("everybody", "")
+    )
+    return f"{who} can open port {port} of {allocation} without a login{until}"
 
 
 def secret_digest(secret: str) -> str:

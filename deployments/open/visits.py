@@ -26,9 +26,12 @@ def address_of(allocation: Allocation, port: int) -> WebAddress:
         "allocation": str(allocation),
         "port": port,
     }
-    newest = _deployment(deployment.owner, deployment.name)
-    # Another deployment of the same name runs, too, and the name alone leads to the newer one.
-    only = "" if newest is None or newest.pk == deployment.pk else deployment.pk
+    rows = WebAddress.objects.filter(**values)
+    if published := rows.filter(deployment=deployment).first():
+        return published
+    meant = _deployment(rows.filter(only="").first() or WebAddress(**values))
+    # Another deployment of the same name runs, too, and the name alone leads to that one.
+    only = "" if meant is None or meant.pk == deployment.pk else deployment.pk
     found = WebAddress.objects.filter(only=only, **values).first()
     while found is None:
         name = _free_name(deployment.name, allocation.name, port)
@@ -52,11 +55,7 @@ def _free_name(deployment: str, allocation: str, port: int) -> str:
 
 def allocation_at(address: WebAddress) -> Allocation | None:
     """Return the allocation to which a web address leads, None while its deployment has none."""
-    deployment = (
-        Deployment.objects.filter(pk=address.only, delete_wanted=False).defer(*DOCUMENTS).first()
-        if address.only
-        else _deployment(address.owner, address.deployment_name)
-    )
+    deployment = _deployment(address)
     if deployment is None:
         return None
     node, _, name = address.allocation.partition(".")
@@ -64,11 +63,15 @@ def allocation_at(address: WebAddress) -> Allocation | None:
     return rows.filter(ensemble_node=node, name=name).first()
 
 
-def _deployment(owner: Identity, name: str) -> Deployment | None:
-    """Return the newest deployment of this name that has not ended, else the newest one."""
-    rows = Deployment.objects.filter(owner=owner, name=name, delete_wanted=False).defer(*DOCUMENTS)
-    newest = rows.order_by("-created_at")
-    return newest.filter(status__in=states.UNFINISHED).first() or newest.first()
+def _deployment(address: WebAddress) -> Deployment | None:
+    """Return the deployment of an address: of those that have not ended, the published one or else the newest."""
+    rows = Deployment.objects.filter(delete_wanted=False).defer(*DOCUMENTS)
+    if address.only:
+        return rows.filter(pk=address.only).first()
+    newest = rows.filter(owner=address.owner_id, name=address.deployment_name).order_by("-created_at")
+    unfinished = newest.filter(status__in=states.UNFINISHED)
+    published = unfinished.filter(pk=address.deployment_id).first() if address.deployment_id else None
+    return published or unfinished.first() or newest.first()
 
 
 def visit_ask(*, address: WebAddress, identity: Identity, user: int, login: str, now: datetime) -> str:

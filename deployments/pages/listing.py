@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +13,7 @@ from django.db.models import Count, Q, QuerySet
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from deployments.models import Allocation, Deployment, Share
+from deployments.open.selectors import Publication, publications
 from deployments.queue.services.queue import places as queue_places
 from deployments.rules import outcomes
 from deployments.selectors import needed_by, visible_to
@@ -58,6 +59,7 @@ class Row:
     lost: int = 0
     # The resources that it needs until it ends.
     needed: Resources | None = None
+    public: Sequence[Publication] = ()
 
     @property
     def detail(self) -> str:
@@ -108,6 +110,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     queue = queue_places(deployments)
     places: dict[str, set[str]] = {}
     names = SiteNames()
+    public = publications(keys)
     grouped = (
         Allocation.objects.filter(deployment__in=keys)
         .order_by()
@@ -138,6 +141,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             queue=queue.get(deployment.pk),
             lost=counts.get(deployment.pk, {}).get("lost", 0),
             needed=needed_by(deployment),
+            public=public.get(deployment.pk, ()),
         )
         for deployment in deployments
     ]

@@ -138,6 +138,10 @@ def _step(deployment: Deployment, usage: Mapping[str, Any] | None, *, has_room: 
         queue.leave(deployment)
         move(deployment, states.SHUTTING_DOWN, "shutting down")
         return True
+    if why := queue.right_lost(deployment):
+        queue.leave(deployment)
+        _give_up(deployment, why, [])
+        return True
     if deployment.queued_at is None and _is_late(deployment):
         return True
     if shares.may_have(deployment) and (lost := redeploy.lost_at_start(deployment)):

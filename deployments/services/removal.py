@@ -26,6 +26,7 @@ from deployments.models import (
     Job,
     Share,
 )
+from deployments.open.publishing import publications_end
 from deployments.rules import states
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
@@ -66,6 +67,7 @@ def _mark(keys: list[str], actor: str) -> int:
         )
         usage_keep([row.pk for row in rows], timezone.now())
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
+        publications_end(rows)
         begun = Allocation.objects.filter(deployment__in=rows).filter(
             Q(attempt__gt=0) | Q(started_at__isnull=False)
         )

@@ -22,6 +22,7 @@ from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.model import Ensemble
 from deployments.files.services import demand_bundles
 from deployments.models import Deployment
+from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
 from deployments.rules.confinement import allowances_needed, ensemble_violations
@@ -171,6 +172,7 @@ def deployment_submit(
             record(deployment, "notice", told.sentence, volume=told.document())
         for old in before:
             record(deployment, "notice", f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
+        publications_pass_on(deployment, config, replaces=replace_same, now=now)
         announce(deployment)
         wake(ADVANCE, deployment.pk, queue="orchestrator")
     return deployment

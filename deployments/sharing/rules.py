@@ -25,7 +25,7 @@ class Level(StrEnum):
 WORDS = {
     Level.SEE: "see it: state, log and figures",
     Level.USE: "use it: also open its pages, a terminal and its files",
-    Level.MANAGE: "manage it: also restart, stop, start and delete it",
+    Level.MANAGE: "manage it: also restart, stop, start, publish and delete it",
 }
 # Each list is complete, and no path includes those below it. A behavior that is in no list is for the owner.
 _SEE = (

@@ -22,10 +22,13 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.quota.models import Quota
 from deployments.quota.services import NOTHING, limits_in
+from deployments.selectors import in_queue
+from deployments.services.stop import ADVANCE
 from dmsweb.accounts.live import account_changed
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
 from dmsweb.accounts.roles import keep_one_administrator, may_give, role_assign, role_restore, role_suspend
 from node.models import Invitation, Node
+from node.wake import wake
 
 ANOTHER_NAME = f"choose another name, or print a link for an existing account: {DMS} user login-link NAME"
 
@@ -178,13 +181,15 @@ def user_switch(user: User, active: bool, *, by: Identity | None = None) -> User
 
 
 def _close(user: User) -> None:
-    """End the person's logins and delete their login links and the open invitations that they made."""
+    """End the person's logins and queued work, and delete their login links and the open invitations that they made."""
     for login in UserSession.objects.filter(user=user):
         login.end()
     LoginLink.objects.filter(user=user, used_at=None).delete()
     PersonInvitation.objects.filter(created_by=user.identity, used_at=None).delete()
     open_ = Invitation.objects.filter(created_by=user.identity, used_at=None, ended_at=None)
     open_.update(ended_at=timezone.now())
+    for key in user.identity.deployments.filter(in_queue()).values_list("pk", flat=True):
+        wake(ADVANCE, key, queue="orchestrator")  # it ends, and no longer holds up those behind it
 
 
 def password_set(user: User, password: str) -> None:

@@ -22,8 +22,9 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Access, WebAddress
+from deployments.models import Access
 from deployments.open.publishing import open_to_all
+from deployments.open.selectors import access_at, addresses
 from deployments.open.services import Ticket, open_refused
 from deployments.open.visits import allocation_at, visit_of
 from dmsweb.sockets.access import Entrance
@@ -150,12 +151,15 @@ def _checked(key: Key) -> Kept:
     close_old_connections()
     people: list[Identity] = []
     try:
-        address = WebAddress.objects.select_related("owner").filter(name=key.name).first()
+        address = addresses().filter(name=key.name).first()
         if address is None:
             raise Refusal("not_found", "There is no service of this name.", status=404)
         identity = address.owner
-        people.append(identity)
-        if not open_to_all(address, key.cookie, timezone.now()):
+        people += [identity, address.published_by or identity]
+        allocation = allocation_at(address)
+        # The next version has no allocation while it waits for its place.
+        meant = allocation.deployment_id if allocation else address.deployment_id
+        if not open_to_all(address, meant, key.cookie, timezone.now()):
             visit = visit_of(key.name, key.cookie) if key.cookie else None
             if visit is None:
                 raise NotEntered
@@ -163,7 +167,6 @@ def _checked(key: Key) -> Kept:
             people.append(identity)
             if not Entrance(visit.identity, visit.user, session=visit.login).holds():
                 raise NotEntered
-        allocation = allocation_at(address)
         if allocation is None:
             raise Refusal(
                 "not_found", f"There is no deployment {address.deployment_name} any more.", status=404
@@ -172,7 +175,10 @@ def _checked(key: Key) -> Kept:
         if refusal := open_refused(identity, ticket):
             raise refusal
         result: Target | Exception = Target(
-            allocation.pk, allocation.execution_id, address.port, public=address.access == Access.EVERYBODY
+            allocation.pk,
+            allocation.execution_id,
+            address.port,
+            public=access_at(address, meant) == Access.EVERYBODY,
         )
     except (NotEntered, Refusal) as fault:
         result = fault

@@ -19,7 +19,8 @@ from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.models import Access, Allocation, WebAddress
-from deployments.open.publishing import PUBLISH
+from deployments.open.rules import PUBLISH
+from deployments.open.selectors import access_at
 from deployments.open.services import OPEN
 from deployments.open.visits import address_of, allocation_at, visit_ask
 from deployments.pages.requests import allocation_or_404
@@ -82,6 +83,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
         "port": port,
         "choices": Access.choices,
         "address": address,
+        "access": access_at(address, deployment.pk),
         "shown": f"{request.scheme}://{shown}{path}" if shown else "",
         "is_new": path != "/",
         "is_local": bool(host and split(host)[0].endswith(f".{LOCAL}")),

@@ -7,7 +7,6 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from capabilities.people.models import Team
 
 
 class Image(Recorded):
@@ -54,13 +53,10 @@ class Image(Recorded):
         blank=True,
         help_text="The person for whom the site pulled it first.",
     )
-    team = models.ForeignKey(
-        Team,
-        on_delete=models.SET_NULL,
-        related_name="+",
-        null=True,
+    pulled_for = models.CharField(
+        max_length=64,
         blank=True,
-        help_text="That of the deployment for which the site pulled it; its members see it, too.",
+        help_text="Id of the deployment for which the site pulled it. Whom that is shared with decides about rights.",
     )
     size_bytes = models.BigIntegerField(default=0, help_text="With the layers that other images share.")
     counted_bytes = models.BigIntegerField(

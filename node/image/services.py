@@ -12,7 +12,6 @@ from django.db.models import QuerySet, Sum
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.people.models import Team
 from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -38,7 +37,7 @@ class Found:
     used_at: datetime
     brought: bool
     owner_did: str = ""
-    team: Team | None = None
+    deployment_id: str = ""
 
 
 def images_found(node: Node, found: Iterable[Found]) -> None:
@@ -52,6 +51,7 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
             "names": list(one.names),
             "label": next(iter(one.names), "")[:512],
             "brought": one.brought,
+            "pulled_for": one.deployment_id,
             "size_bytes": one.size_bytes,
             "counted_bytes": one.counted_bytes,
             "busy": one.busy,
@@ -63,7 +63,7 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
             owner = (
                 Identity.objects.filter(did=keeper_parts(one.owner_did)[0]).first() if one.owner_did else None
             )
-            new.append(Image(node=node, image_id=key, owner=owner, team=one.team, **values))
+            new.append(Image(node=node, image_id=key, owner=owner, **values))
         elif any(getattr(row, name) != value for name, value in values.items()):
             Image.objects.filter(pk=row.pk).update(**values)
     with transaction.atomic():

@@ -14,8 +14,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.image.selectors import images_used_on
-from deployments.models import Deployment
+from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
 from node.image.services import (
@@ -94,8 +93,6 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
     seen = stock.look()
     images = _stored(node, seen)
     counts, busy = counted(images), {one.key for one in images if one.busy}
-    deployments = {one.brought.deployment for one in seen if one.brought}
-    teams = {row.pk: row.team for row in Deployment.objects.filter(pk__in=deployments).select_related("team")}
     images_found(
         node,
         [
@@ -109,7 +106,7 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
                 used_at=_used_at(one),
                 brought=one.brought is not None,
                 owner_did=one.brought.owner if one.brought else "",
-                team=teams.get(one.brought.deployment) if one.brought else None,
+                deployment_id=one.brought.deployment if one.brought else "",
             )
             for one in seen
         ],
@@ -118,13 +115,17 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
 
 
 def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
-    """Return the images with what uses them now: containers, and allocations that have not ended."""
-    asked = asked_for(images_used_on(node), {one.image_id: one.names for one in seen})
+    """Return the images with what uses them now: containers, and allocations that have not ended.
+
+    An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
+    """
+    names = {one.image_id: one.names for one in seen}
+    asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
     return [
         Stored(
             key=one.image_id,
             layers=one.layers,
-            used_at=_used_at(one),
+            used_at=timezone.now() if one.image_id in awaited else _used_at(one),
             brought=one.brought is not None,
             busy=one.busy or one.image_id in asked,
         )

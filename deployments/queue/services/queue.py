@@ -15,6 +15,7 @@ from capabilities.models import Identity
 from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import bidding
 from deployments.bids.services.rounds import own_nodes, refused_lately, sites_to_ask
@@ -196,6 +197,14 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
 
 def _waits_for(reasons: list[Line]) -> str:
     return f"{QUEUED}{shortage(reasons)}"
+
+
+def right_lost(deployment: Deployment) -> str:
+    """Return why the person whose deployment waits in the queue may no longer deploy; empty if they may."""
+    if deployment.queued_at is None or not deployment.queue_wanted or deployment.owner.user_id is None:
+        return ""
+    decision = authorize(deployment.owner, "/dms/node/deployment/new")
+    return "" if decision.allowed else f"{deployment.owner} lost the right to deploy while it waited"
 
 
 def leave(deployment: Deployment) -> None:

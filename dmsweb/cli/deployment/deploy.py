@@ -10,7 +10,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.show import tell_placement
+from dmsweb.cli.deployment.show import tell_placement, tell_public
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.deployment.validate import tell_volumes
 from dmsweb.cli.deployment.waiting import tell_end
@@ -97,6 +97,7 @@ def deploy(
     for old in accepted.get("Replaced", ()):
         session.output.log(f"{old[:8]} ends; the new deployment takes its place")
     tell_volumes(session, told["volumes"])
+    told["public"] = tell_public(session, accepted)
     if not wait:
         warnings += tell_placement(session, accepted.get("Warnings", []))
         answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told

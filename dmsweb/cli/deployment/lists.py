@@ -70,6 +70,7 @@ COLUMNS = {
         "name",
         "status",
         "outcome",
+        "public",
         "job_of",
         "queue_place",
         "owner_name",
@@ -156,7 +157,8 @@ def get(
 
 
 def _deployment_row(item: dict[str, Any]) -> dict[str, Any]:
-    """Add the amounts that the deployment needs. Release 0.1 does not send them."""
+    """Add who may open it without a login, and the amounts that it needs. Earlier releases do not send them."""
+    item = item | {"public": ", ".join(sorted({one["access"] for one in item.get("public", ())}))}
     needed = item.get("needed") or {}
     if not needed:
         return item

@@ -21,6 +21,7 @@ from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.follower import Follower
+from dmsweb.cli.deployment.show import tell_public
 from dmsweb.cli.deployment.single import Single, Unclear, variables
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
 from dmsweb.cli.files.ignore import Ignored
@@ -186,6 +187,7 @@ def run(
         if deadline is not None:
             payload["DeadlineSeconds"] = deadline
         accepted = call_agreed(session, "/dms/node/deployment/new", payload, yes=yes)
+        tell_public(session, accepted)
         key = str(accepted["EnsembleID"])
         if detach:
             answer = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from capabilities.rules.product import DMS
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
@@ -49,6 +50,18 @@ def _warning_line(warning: dict[str, Any]) -> str:
     return f"warning: {warning['message']}; {warning['hint']}"
 
 
+def tell_public(session: Session, accepted: dict[str, Any]) -> list[dict[str, Any]]:
+    """Print and return the publications that a new deployment has taken over from its former version."""
+    found: list[dict[str, Any]] = accepted.get("Public") or []
+    for one in found:
+        session.output.log(_public_line(accepted["EnsembleID"], one))
+    return found
+
+
+def _public_line(key: str, one: dict[str, Any]) -> str:
+    return f"public: {one['words']}; {DMS} publish {key[:8]} {one['allocation']} {one['port']} --to login ends that"
+
+
 def shares_table(out: Output, shares: list[dict[str, Any]]) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
@@ -87,6 +100,8 @@ def show(session: Session, deployment: str) -> None:
         # Release 0.1 names no price.
         if price := document.get("price", {}).get("words"):
             out.line(f"price: {price}")
+        for one in document.get("public", ()):
+            out.line(_public_line(document["id"], one))
         next_step(out, document["reasons"])
         for warning in document.get("warnings", ()):
             out.line(_warning_line(warning))

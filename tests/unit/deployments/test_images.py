@@ -12,7 +12,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.image.rules import image_of
-from deployments.image.selectors import images_used_on
+from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.models import Allocation
 from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
@@ -100,6 +100,15 @@ def test_what_others_use_or_brought_is_not_deleted(place: Place) -> None:
     Image.objects.update(containers=[])
     with pytest.raises(Refusal, match="was not pulled by this site"):
         place.ask(place.admin, "delete", Name="hand:1")
+
+
+def test_an_image_stays_while_a_deployment_waits_for_it(place: Place) -> None:
+    place.found(web=place.alice)
+    one = world.allocation("service", executor="docker", execution={"type": "docker", "image": "web:1"})
+    waiting = world.submit(place.node, place.alice, world.ensemble({"one": one}))
+    with pytest.raises(Refusal, match=f"is used by {waiting.pk}_here.one"):
+        place.ask(place.alice, "delete", Name="web:1")
+    assert images_awaited_on(place.node) == {"web:1"}
 
 
 def test_an_image_that_was_built_for_an_allocation_is_used_by_it(place: Place) -> None:

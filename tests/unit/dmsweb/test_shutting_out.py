@@ -20,6 +20,7 @@ from capabilities.retention import sweep
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import site_context, tokens_of
 from capabilities.token.rules.tokens import TokenList, issue
+from deployments.services.advance import deployment_advance
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
 from dmsweb.accounts.roles import role_assign, role_set, roles_ensure
@@ -215,3 +216,15 @@ def test_two_administrators_do_not_shut_each_other_out_at_once(people, dora):
     thread.join()
     assert outcomes == ["last_administrator"]
     assert User.objects.get(is_superuser=True, is_active=True) == people.alice
+
+
+@pytest.mark.parametrize("disabled", [True, False])
+def test_queued_work_does_not_start_once_its_owner_may_not_deploy(people, disabled):
+    waiting = people.deploy("bob", queue_wanted=True, queued_at=timezone.now())
+    if disabled:
+        user_switch(people.bob, active=False)
+    else:
+        role_assign(people.bob, "viewer")
+    assert deployment_advance(waiting.pk) == "Failed"
+    waiting.refresh_from_db()
+    assert (waiting.reason, waiting.queued_at) == ("bob lost the right to deploy while it waited", None)

@@ -1,0 +1,143 @@
+"""A publication belongs to one deployment, ends with its reason, and shows wherever the deployment does."""
+
+from __future__ import annotations
+
+import json
+from datetime import timedelta
+from importlib import import_module
+
+import pytest
+from django.apps import apps
+from django.utils import timezone
+
+from deployments.models import Allocation, Deployment, WebAddress
+from deployments.open.publishing import open_to_all
+from deployments.open.visits import allocation_at
+from deployments.services.advance import deployment_advance
+from deployments.services.removal import deployments_forget
+from dmsweb.accounts.roles import role_assign
+from node.actors.invocation import invoke
+from tests.unit.deployments.world import allocation, ensemble
+
+SOURCE = json.dumps(ensemble({"web": allocation("service")}, metadata={"name": "notebook"}))
+WORDS = "everybody can open port 80 of here.web without a login"
+
+
+def ask(people, verb, who="bob", **payload):
+    path = f"/dms/node/deployment/{verb}"
+    return invoke(identity=people.identity(who), path=path, payload=payload, source="rest").wire()
+
+
+def deploy(people, **more):
+    answer = ask(people, "new", Ensemble=SOURCE, **more)
+    deployment_advance(answer["EnsembleID"])
+    return answer
+
+
+def publish(people, key, who="bob", **more):
+    return ask(people, "publish", who, EnsembleID=key, Port=80, **({"Access": "everybody"} | more))
+
+
+def end(key, ago=timedelta()):
+    Allocation.objects.filter(deployment=key).update(status="stopped")
+    Deployment.objects.filter(pk=key).update(status="Completed", completed_at=timezone.now() - ago)
+
+
+def open_for_strangers():
+    """Return the ids of the deployments that somebody reaches without a login."""
+    found = [(address, allocation_at(address)) for address in WebAddress.objects.all()]
+    return [
+        there.deployment_id
+        for address, there in found
+        if there and open_to_all(address, there.deployment_id, "", timezone.now())
+    ]
+
+
+@pytest.fixture
+def first(people):
+    key = deploy(people)["EnsembleID"]
+    publish(people, key)
+    assert open_for_strangers() == [key]
+    return key
+
+
+@pytest.mark.parametrize("how", ["delete", "prune", "retention"])
+def test_a_deleted_deployment_takes_its_publication_and_its_domain_with_it(people, first, how):
+    publish(people, first, "alice", Domain="notebook.example.org")
+    end(first)
+    if how == "retention":
+        deployments_forget(timezone.now() + timedelta(days=1_000))
+    else:
+        ask(people, how, **({"ID": first} if how == "delete" else {"All": True}))
+    assert "Public" not in deploy(people, Replace=True)
+    assert open_for_strangers() == []
+    assert list(WebAddress.objects.values_list("name", "access", "domain")) == [("notebook", "login", None)]
+
+
+@pytest.mark.parametrize(("ago", "replace"), [(timedelta(minutes=1), False), (timedelta(days=30), True)])
+def test_the_next_version_stays_public_says_so_and_outlives_the_former(people, first, ago, replace):
+    end(first, ago)
+    second = deploy(people, Replace=replace)
+    assert [one["words"] for one in second["Public"]] == [WORDS]
+    ask(people, "delete", ID=first)
+    assert open_for_strangers() == [second["EnsembleID"]]
+
+
+def test_a_name_that_is_used_again_much_later_is_private(people, first):
+    end(first, timedelta(days=30))
+    assert "Public" not in deploy(people)
+    assert open_for_strangers() == []
+
+
+def test_a_second_copy_is_private_and_leaves_the_address_to_the_first(people, first):
+    second = deploy(people)["EnsembleID"]
+    assert open_for_strangers() == [first]
+    assert publish(people, second)["WebName"] != "notebook"
+    end(first)
+    ask(people, "delete", ID=first)
+    publish(people, second, Access="login")
+    assert open_for_strangers() == []
+
+
+@pytest.mark.parametrize("how", ["share lowered", "share ended", "role lost"])
+def test_a_publication_ends_with_the_right_of_its_publisher(people, how):
+    key = deploy(people)["EnsembleID"]
+    ask(people, "share", ID=key, With="charlie", Level="manage")
+    publish(people, key, "charlie")
+    assert open_for_strangers() == [key]
+    if how == "role lost":
+        role_assign(people.charlie, "viewer")
+    else:
+        ask(people, "share", ID=key, With="charlie", **({"Level": "use"} if how == "share lowered" else {}))
+    assert open_for_strangers() == []
+    end(key)
+    assert "Public" not in deploy(people, Replace=True)
+
+
+def test_lists_and_the_page_say_what_is_public(people, first):
+    private = people.deploy("bob").pk
+    client = people.client("bob")
+    listed = {row["id"]: row["public"] for row in client.get("/api/v1/deployments/").json()["items"]}
+    assert ([one["words"] for one in listed[first]], listed[private]) == ([WORDS], [])
+    assert client.get(f"/api/v1/deployments/{first}/").json()["public"] == listed[first]
+    assert ask(people, "status", ID=first)["Public"] == listed[first]
+    assert ask(people, "list")["Public"] == [first]
+    for path in ("/deployments/", f"/deployments/{first}/"):
+        page = client.get(path).content.decode()
+        assert (page.count(">public</span>"), WORDS.capitalize() in page) == (1, True)
+
+
+def test_an_expired_link_is_not_public(people, first):
+    publish(people, first, Access="link")
+    assert "anybody with the link" in ask(people, "status", ID=first)["Public"][0]["words"]
+    WebAddress.objects.update(link_ends_at=timezone.now())
+    assert "Public" not in ask(people, "status", ID=first)
+
+
+def test_an_upgrade_keeps_publications_whose_deployment_exists(people, first):
+    WebAddress.objects.update(deployment=None, published_by=None)
+    gone = {"deployment_name": "gone", "allocation": "here.web", "port": 80, "access": "everybody"}
+    WebAddress.objects.create(name="gone", owner=people.identity("bob"), **gone)
+    import_module("deployments.migrations.0039_present_publications").find_deployments(apps, None)
+    assert open_for_strangers() == [first]
+    assert WebAddress.objects.get(name="gone").access == "login"
