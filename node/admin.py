@@ -247,9 +247,7 @@ class VolumeAdmin(ReadOnlyAdmin):
     def delete_volumes(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """Delete the chosen volumes. Those that an allocation mounts stay."""
         for row in rows:
-            asked = {"Name": row.name, "Node": row.node.name} | (
-                {"Owner": row.owner.did} if row.owner else {}
-            )
+            asked = {"Name": row.name, "ID": row.pk}
             invoke_told(request, DELETE_VOLUME, asked, f"Volume {row.name}", "is deleted")
 
 

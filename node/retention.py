@@ -38,7 +38,7 @@ RULES: list[Rule] = [
     ),
     Stays(
         model="node.Volume",
-        why="one for each folder; the onboarded disk bounds their size, and their owner deletes them",
+        why="one for each folder, also on other sites; disks bound their size, and their owner deletes them",
     ),
     Stays(
         model="node.Image",

@@ -294,6 +294,7 @@ class Numbers(BidNumbers):
     log_search_matches_max: int = 10_000
     disk_check_s: float = 10.0
     volume_idle_s: float = 600.0  # between two measurements of a volume to which no job writes
+    volume_remote_s: float = 30.0  # between two questions to a site about the volumes that it has of this one
     volume_rooted_s: float = 600.0  # for a container that reads folders which this process may not read
     volume_walk_s: float = 1.0  # a measurement of a volume that takes longer continues in its own thread
     # Images that the site has pulled: how often it looks at them, and how long it keeps one that nothing uses.

@@ -75,8 +75,7 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
         above_url=reverse("volume", args=[volume.pk]),
         content=f"/api/v1/volumes/{volume.pk}/files/content/",
         upload_to=f"/api/v1{FILES}",
-        ticket={"Name": volume.name, "Node": volume.node.name}
-        | ({"Owner": volume.owner.did} if volume.owner else {}),
+        ticket={"Name": volume.name, "ID": volume.pk},
         changes=True,
     )
 

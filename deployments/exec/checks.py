@@ -8,6 +8,7 @@ from deployments.browse.rules import CHANGING
 from deployments.exec.services import EXEC
 from deployments.models import Allocation, ExecSession
 from deployments.remote.services.routing import path_at
+from deployments.remote.volume.selectors import stored_refused
 from deployments.rules import states
 from deployments.sharing.checks import allocation_refused
 from deployments.volume.selectors import volume_refused
@@ -17,7 +18,8 @@ def exec_refused(identity: Identity, session: ExecSession) -> Refusal | None:
     """Return why the session may not continue, or None."""
     allocation = session.allocation
     if allocation is None:
-        return volume_refused(identity, session.volume_id or 0)
+        refused = stored_refused if session.source == "peer" else volume_refused
+        return refused(identity, session.volume_id or 0)
     path = path_at(allocation.deployment_id, "exec") if session.source == "peer" else EXEC
     if refusal := allocation_refused(identity, allocation.pk, path):
         return refusal

@@ -206,6 +206,7 @@ def _words(session: ExecSession) -> str:
 def execs_lost(now: datetime, node_id: UUID) -> list[ExecSession]:
     """Return the open sessions whose process has died, in allocations and volumes of this node or on other sites."""
     elsewhere = Q(allocation__isnull=False) & ~Q(allocation__node__site="")
+    elsewhere |= Q(volume__isnull=False) & ~Q(volume__node__site="")
     rows = ExecSession.objects.filter(
         Q(allocation__node=node_id) | Q(volume__node=node_id) | elsewhere,
         opened_at__isnull=False,

@@ -9,8 +9,9 @@ from pydantic import Field
 from deployments.messages import NewDeploymentRequest
 from deployments.placement.plan import plan
 from deployments.secret.services import demand_secrets
-from deployments.services.submit import read_given
-from deployments.volume.services import volumes_adopted, volumes_told
+from deployments.services.submit import name_of, read_given
+from deployments.volume.services import volumes_adopted
+from deployments.volume.told import volumes_told
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.machine.services.hardware import usage_of
@@ -43,7 +44,8 @@ class PlanResponse(Message):
     )
     volumes: list[dict[str, Any]] = Field(
         default_factory=list,
-        description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one).",
+        description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one), "
+        "note (a sentence, if there is more to say).",
     )
 
 
@@ -53,7 +55,8 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     usage = usage_of(call.node)
     given = read_given(request.ensemble, strict=request.strict)
     demand_secrets(call.invoker, given.parsed.required())
-    made = plan(owner=call.invoker, node=call.node, ensemble=given, usage=usage)
+    made = plan(owner=call.invoker, node=call.node, ensemble=given, usage=usage, name=request.name)
+    config = volumes_adopted(call.invoker, given.parsed.required())
     return PlanResponse(
         placeable=made.placeable,
         would_queue=made.would_queue,
@@ -65,7 +68,6 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         price=made.price.document(),
         warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
         volumes=[
-            told.document()
-            for told in volumes_told(call.invoker, volumes_adopted(call.invoker, given.parsed.required()))
+            told.document() for told in volumes_told(call.invoker, config, name_of(config, request.name))
         ],
     )

@@ -42,8 +42,9 @@ from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
 from deployments.rules.machines import apart_warnings, one_machine_reasons
 from deployments.rules.reasons import Line, complete, line, may_pass
-from deployments.services.submit import Given, read_given
-from deployments.volume.selectors import request_for
+from deployments.services.submit import Given, name_of, read_given
+from deployments.volume.places import request_for
+from deployments.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared
 from node.capability.rules.money import Money, Total
 from node.machine.rules.resources import sum_of
@@ -155,15 +156,16 @@ def plan(
     ensemble: str | Mapping[str, Any] | Given,
     usage: Mapping[str, Any] | None = None,
     own_site: bool = False,
+    name: str = "",
 ) -> Plan:
     """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
 
-    The plan uses the same code and the same ledger as bids, so a deployment gets the same result.
+    The plan uses the same code and the same ledger as bids, so a deployment with this `name` gets the same result.
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config = given.parsed.required()
+    config = volumes_adopted(owner, given.parsed.required())
     ahead = queue.ahead_of(node, bidding.demand_of(config), owner=owner)
-    requested = request_for(owner, config)
+    requested = request_for(owner, config, name_of(config, name))
     priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
     until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
     links = links_between(config, cheapest_first(config, priced), NOBODY, until, light_limits(priced))

@@ -110,6 +110,7 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
         deadline_at=request.deadline,
         attempts=request.attempts,
         person=request.person,
+        volumes=request.volumes,
     )
     found = jobs.job_commit(call.invoker, asked, call.now)
     ensemble_grant(call.invoker.did, request.ensemble_id)

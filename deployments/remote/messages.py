@@ -90,6 +90,12 @@ class CommitRequest(OfEpoch):
         pattern=f"^({KEY_PATTERN})?$",
         description="An opaque key of the person who deploys. Files and images are kept apart by it.",
     )
+    volumes: dict[str, list[Annotated[str, Field(max_length=128)]]] = Field(
+        default_factory=dict,
+        alias="Volumes",
+        max_length=1_000,
+        description="By peer id, the volumes that must exist there. Without one of them the commit is refused.",
+    )
 
 
 class CommitResponse(Message):

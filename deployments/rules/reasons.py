@@ -39,6 +39,8 @@ def sentence(reason: Mapping[str, str]) -> str:
     needed, available = reason.get("needed", ""), reason.get("available", "")
     if needed and available and not (needed in text and available in text):
         text += f" ({needed} wanted, {available} available)"
+    if reason.get("check") == "volume" and not needed and reason.get("hint"):
+        text += f" ({reason['hint']})"  # its owner has to choose
     return text
 
 

@@ -43,7 +43,7 @@ from deployments.services import deadlines
 from deployments.services.deadlines import waited_for
 from deployments.services.timeline import announce, move
 from deployments.services.unconfirmed_ends import unreached
-from deployments.volume.selectors import request_for
+from deployments.volume.places import request_of
 from node.logger.rules.context import about
 from node.machine.services.ledger import NOBODY_AHEAD, release
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -193,7 +193,7 @@ def _prepare(deployment: Deployment, usage: Mapping[str, Any] | None, *, has_roo
         )
         if deployment.queued_at is not None:
             # Check this node first, without opening a round that would fail at once.
-            requested = request_for(deployment.owner, ensemble)
+            requested = request_of(deployment, ensemble)
             found = bidding.offers(
                 deployment.orchestrator, requested, usage, owner=deployment.owner, ahead=ahead
             )

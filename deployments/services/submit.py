@@ -32,8 +32,9 @@ from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import announce, record
 from deployments.vm.services import with_images
-from deployments.volume.selectors import request_for
-from deployments.volume.services import refuse_second_writer, unfinished_called, volumes_adopted, volumes_told
+from deployments.volume.places import request_for
+from deployments.volume.services import refuse_second_writer, unfinished_called, volumes_adopted
+from deployments.volume.told import volumes_told
 from node.allowance.services import allowed_to, way_to
 from node.models import Node
 from node.peers.services.host import host_up
@@ -134,13 +135,13 @@ def deployment_submit(
         asked_ns = max(1, int(max_runtime_s * 10**9))
         config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
     config, bounded = bound_runtime(owner, volumes_adopted(owner, config))
-    called = (name or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
+    called = name_of(config, name)
     before = list(unfinished_called(owner, called)) if replace_same else []
     if before and not queue:
         queue, wait_s = True, _queue_seconds(queue_s)
     if not replace_same:
         refuse_second_writer(owner, called, config)
-    volumes = volumes_told(owner, config)
+    volumes = volumes_told(owner, config, called)
     demand = demand_of(config)
     with transaction.atomic():
         for old in before:
@@ -185,9 +186,14 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     return (*given.parsed.doubts, MAY_BE_APART) if may_be_apart else given.parsed.doubts
 
 
+def name_of(config: Ensemble, asked: str = "") -> str:
+    """Return the name that a deployment of the ensemble gets."""
+    return (asked or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
+
+
 def _others_asked(owner: Identity, config: Ensemble) -> bool:
     """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
-    asked, silent = sites_to_ask(request_for(owner, config))
+    asked, silent = sites_to_ask(request_for(owner, config, name_of(config)))
     return bool(asked or (silent and host_up())) or Node.objects.count() > 1
 
 

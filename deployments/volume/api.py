@@ -21,6 +21,9 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
 
     node = serializers.CharField(source="node.name", read_only=True)
     owner = serializers.CharField(source="owner.did", read_only=True, default="")
+    site = serializers.CharField(
+        source="node.site", read_only=True, help_text="DID of the site of its node; empty: this one."
+    )
     team = serializers.CharField(read_only=True, default="")
 
     class Meta:
@@ -29,17 +32,20 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
             "id",
             "name",
             "node",
+            "site",
             "owner",
             "team",
             "used_bytes",
             "measured_at",
             "mounted_at",
+            "missing_at",
+            "disputed",
             "created_at",
         )
 
 
 class VolumeViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
-    """Volumes on all nodes of the site."""
+    """Volumes on all nodes of the site, and those of its people on other sites."""
 
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}
     serializer_class = VolumeSerializer

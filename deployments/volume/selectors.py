@@ -3,29 +3,25 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
-from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.people.services import team_ids
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
-from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.ensemble.members.container import bundles_of
-from deployments.ensemble.model import Ensemble
 from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
 from deployments.rules import states
 from deployments.sharing.selectors import team_share_lacks
-from deployments.volume.services import is_named
 from deployments.waiting import Unplaced, unplaced
-from node.models import Node, Volume
-from node.workers.selectors import is_lost
+from node.models import Volume
 
 FILES = "/dms/node/volume/files"
 
@@ -49,43 +45,13 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
     return rows.filter(Q(owner=identity) | Q(last_allocation__in=of_teams))
 
 
-def request_for(owner: Identity, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
-    """Return the bid request for an ensemble, or for its nodes with these names.
-
-    An ensemble node whose volumes exist on a node of this site asks only that node, unless the ensemble names another
-    with `peer`. A database would otherwise begin empty elsewhere. The volumes of a lost node do not count.
-    """
-    asked = Requested.of(ensemble, names)
-    mounted = {node.name: _names_mounted(ensemble, node.name) for node in asked.nodes if not node.peer}
-    wanted = frozenset().union(*mounted.values())
-    if not wanted:
-        return asked
-    rows = Volume.objects.filter(owner=owner, name__in=wanted, delete_wanted=False).select_related("node")
-    there: dict[Node, set[str]] = {}
-    now = timezone.now()
-    for row in rows.order_by("-mounted_at", "pk"):
-        if not is_lost(row.node, now):
-            there.setdefault(row.node, set()).add(row.name)
-
-    def at_home(node: RequestedNode) -> RequestedNode:
-        volumes = mounted.get(node.name, frozenset())
-        home = max(there, key=lambda one: len(there[one] & volumes), default=None)
-        if home is None or not there[home] & volumes:
-            return node
-        return replace(node, peer=home.peer_id, volume_at=home.name)
-
-    return replace(asked, nodes=tuple(map(at_home, asked.nodes)))
-
-
-def _names_mounted(ensemble: Ensemble, node: str) -> frozenset[str]:
-    allocations = [ensemble.allocations[name] for name in ensemble.nodes[node].allocations]
-    mounted = [volume for one in allocations for volume in one.volumes]
-    return frozenset(volume.src for volume in mounted if is_named(volume)) - {FILES_VOLUME}
-
-
 def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     """Return why the identity may not change the volume with the behavior `path`, empty when it may."""
-    if volume.owner_id == identity.pk or sees_all(identity):
+    if sees_all(identity):
+        return ""
+    if volume.disputed:
+        return "several people used it, and no administrator has said whose it is"
+    if volume.owner_id == identity.pk:
         return ""
     last = Allocation.objects.select_related("deployment").filter(pk=volume.last_allocation).first()
     if last is None:
@@ -102,7 +68,9 @@ def demand_on_volume(identity: Identity, volume: Volume, path: str) -> None:
             "not_authorized",
             f"{identity} may not invoke {path} on the volume {volume.name}: {why}",
             status=403,
-            hint=f"ask {volume.owner} to share more, or an admin of the organisation for another role in the team",
+            hint=f"an administrator decides with {DMS} volume assign"
+            if volume.disputed
+            else f"ask {volume.owner} to share more, or an admin of the organisation for another role in the team",
             capability=path,
         )
 

@@ -8,8 +8,7 @@ same place, the new one uses that volume again.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
-from difflib import get_close_matches
+from dataclasses import replace
 from typing import Any
 
 from django.db.models import QuerySet
@@ -19,32 +18,10 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import AllocationSpec, Ensemble, VolumeSpec
 from deployments.models import Allocation, Deployment
-from deployments.outside import OUTSIDE
 from deployments.rules import states
 
 # The number of earlier allocations of the same name that are compared.
 LOOKED_AT = 50
-SIMILAR = 0.75  # the ratio of difflib: allows one wrong letter in a name of six, and more in longer names
-
-
-@dataclass(frozen=True, slots=True)
-class Told:
-    """A volume of an ensemble: whether it exists, and for a new one an existing volume with a similar name."""
-
-    name: str
-    exists: bool
-    similar: str = ""
-
-    @property
-    def sentence(self) -> str:
-        """The sentence that people see about it."""
-        if self.exists:
-            return f"volume {self.name} exists already"
-        return f"volume {self.name} is new" + (f"; {self.similar} exists already" if self.similar else "")
-
-    def document(self) -> dict[str, Any]:
-        """Return it as a JSON object."""
-        return {"name": self.name, "exists": self.exists, "similar": self.similar}
 
 
 def volumes_adopted(owner: Identity, ensemble: Ensemble) -> Ensemble:
@@ -182,29 +159,3 @@ def _written(ensemble: Ensemble) -> set[tuple[str, str]]:
 def is_named(volume: VolumeSpec) -> bool:
     """Say whether a volume is one of the owner's own, not a folder of the machine."""
     return volume.type == "local" and "/" not in volume.src
-
-
-def names_there(owner: Identity) -> frozenset[str]:
-    """Return the names of the owner's existing volumes, as far as they are known."""
-    return frozenset(OUTSIDE.volumes(owner.did)) if OUTSIDE.volumes is not None else frozenset()
-
-
-def volumes_told(owner: Identity, ensemble: Ensemble) -> list[Told]:
-    """Return each volume that the ensemble mounts by name, and whether it exists."""
-    names = {
-        volume.src: volume.formerly
-        for spec in ensemble.allocations.values()
-        for volume in spec.volumes
-        if is_named(volume)
-    }
-    if not names:
-        return []
-    there = names_there(owner)
-    found = []
-    for name, formerly in sorted(names.items()):
-        others = sorted(there - names.keys())
-        near = [] if name in there else [item for item in formerly if item in others]
-        if name not in there:
-            near += get_close_matches(name, others, 1, SIMILAR)
-        found.append(Told(name, name in there, near[0] if near else ""))
-    return found

@@ -10,6 +10,7 @@ import hashlib
 import json
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -22,14 +23,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.timeline import record
-from deployments.volume.selectors import mounted_by
-from deployments.volume.services import Told
+from deployments.volume.removal import volume_delete
+from deployments.volume.told import Told
 from node.models import Node, Volume
 from node.volume.people import name_parts, name_with_key
-from node.volume.services import volume_delete_ask, volume_gone
-from node.wake import wake
 
-DISKS = "workers.tasks.execute.disks"
 _UNFIT = re.compile(r"[^A-Za-z0-9]+")
 WORD_MAX = 30
 
@@ -139,12 +137,7 @@ def _abandoned() -> QuerySet[Volume]:
 def unnamed_drop() -> None:
     """Delete the unnamed volumes whose last deployment is deleted, unless something mounts them by their name."""
     # The site of a person with a key says when theirs go: it may still have a deployment whose job is deleted here.
-    rows = [row for row in _abandoned().select_related("node") if not name_parts(row.name)[1]]
-    users = mounted_by(rows) if rows else {}
-    for row in rows:
-        if users[row.pk] or not volume_delete_ask(row):
-            continue
-        if row.node.left_at is None:
-            wake(DISKS, queue=f"executor.{row.node_id}")
-        else:
-            volume_gone(row)
+    for row in _abandoned().exclude(Q(owner=None) & ~Q(node__site="")).select_related("node"):
+        if not name_parts(row.name)[1]:
+            with suppress(Refusal):
+                volume_delete(row)

@@ -12,4 +12,5 @@ urlpatterns = [
     path("<int:pk>/", views.volume_detail, name="volume"),
     path("<int:pk>/files/", volume_files, name="volume-files"),
     path("<int:pk>/delete/", views.volume_delete, name="volume-delete"),
+    path("<int:pk>/assign/", views.volume_assign, name="volume-assign"),
 ]

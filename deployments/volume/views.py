@@ -1,4 +1,4 @@
-"""Pages of volumes: the list, one volume with what mounts it, and its deletion."""
+"""Pages of volumes: the list, one volume with what mounts it, its deletion, and whose it is."""
 
 from __future__ import annotations
 
@@ -9,14 +9,19 @@ from django.shortcuts import get_object_or_404, redirect, render
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
+from capabilities.models import Identity
+from capabilities.services import sees_all
 from deployments.pages.stored import stored_page
+from deployments.remote.volume.selectors import only_listed
 from deployments.volume.selectors import disk_quota, mounted_by, mounts_of, volume_refused, volumes_visible_to
 from node.actors import invocation
+from node.models import Volume
 from node.pages.requests import demand, invoke, refusals_told
 
 LIST = "/dms/node/volume/list"
 INFO = "/dms/node/volume/info"
 DELETE = "/dms/node/volume/delete"
+ASSIGN = "/dms/node/volume/assign"
 SORTS = {
     "name": "name",
     "owner": "owner__name",
@@ -58,12 +63,15 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     demand(request, INFO)
     identity = identity_of(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
+    listed, decides = only_listed(volume.node), sees_all(identity) and invocation.may(identity, ASSIGN)
     context = {
         "volume": volume,
         "mounts": mounts_of(volume),
         "quota": disk_quota(volume.owner),
-        "may_delete": invocation.may(identity, DELETE),
-        "may_files": volume_refused(identity, volume.pk) is None,
+        "may_delete": invocation.may(identity, DELETE) and not listed and (decides or not volume.disputed),
+        "may_files": volume_refused(identity, volume.pk) is None and not listed and not volume.missing_at,
+        "only_listed": listed,
+        "people": _people(volume) if decides and volume.node.site else (),
     }
     return render(request, "deployments/volume.html", context)
 
@@ -74,8 +82,28 @@ def volume_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a volume with its files."""
     volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
     with refusals_told(request):
-        owner = {"Owner": volume.owner.did} if volume.owner else {}
-        invoke(request, DELETE, {"Name": volume.name, "Node": volume.node.name} | owner)
+        invoke(request, DELETE, {"Name": volume.name, "ID": volume.pk})
         messages.info(request, f"The volume {volume.name} is deleted. Its room will be free in a moment.")
         return redirect("volumes")
     return redirect("volume", pk=pk)
+
+
+@require_POST
+@login_required
+def volume_assign(request: HttpRequest, pk: int) -> HttpResponse:
+    """Say whose volume on another site this is."""
+    volume = get_object_or_404(volumes_visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        asked = {"Name": volume.name, "ID": volume.pk, "To": request.POST.get("to", "")}
+        answer = invoke(request, ASSIGN, asked | {"As": request.POST.get("name") or volume.name})
+        messages.info(request, f"The volume {answer['Name']} belongs to {answer['OwnerName']} now.")
+        pk = answer["ID"]
+    return redirect("volume", pk=pk)
+
+
+def _people(volume: Volume) -> list[Identity]:
+    """Return the people between whom an administrator chooses: those who used the volume, or all if nobody is known."""
+    if volume.disputed:
+        used = Identity.objects.filter(volumes__node=volume.node, volumes__stored_as=volume.stored_as)
+        return list(used.order_by("name"))
+    return [] if volume.owner else list(Identity.objects.filter(kind=Identity.Kind.USER).order_by("name"))

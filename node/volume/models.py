@@ -15,6 +15,9 @@ class Volume(Recorded):
     An unnamed volume is one that an image or a file declares by its path alone. The node names it, and it goes with the
     owner's last deployment called `deployment_name`.
 
+    A volume on a node of another site has a row here, too. Its `folder` is the key of its owner there, and it counts
+    only for that site's ledger and quotas.
+
     Each running allocation that may write to the volume is charged with what it has added since it began (`charges`).
     The ledger counts all the rest separately, and everything once these allocations have ended.
     """
@@ -26,6 +29,7 @@ class Volume(Recorded):
         "charges",
         "measured_at",
         "mounted_at",
+        "missing_at",
         "last_allocation",
         "deployment_key",
     )
@@ -70,6 +74,15 @@ class Volume(Recorded):
     )
     mounted_at = models.DateTimeField(
         null=True, blank=True, help_text="When a job that mounts it began last."
+    )
+    missing_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="Its files are gone since then. Nothing mounts it until they are back.",
+    )
+    stored_as = models.CharField(max_length=128, blank=True, help_text="On another site: its name there.")
+    disputed = models.BooleanField(
+        default=False, help_text="On another site: several people used it, and each has a row of it."
     )
     delete_wanted = models.BooleanField(default=False)
     created_at = models.DateTimeField(default=timezone.now, editable=False)

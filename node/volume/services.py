@@ -107,11 +107,16 @@ def volumes_of(owners: Iterable[Identity]) -> dict[int, int]:
 def volumes_due(node: Node, *, busy_before: datetime, idle_before: datetime) -> list[Volume]:
     """Return the volumes to measure: often those that allocations write to, the others now and then."""
     old = Q(measured_at__lt=busy_before) & ~Q(charges={}) | Q(measured_at__lt=idle_before)
-    return list(Volume.objects.filter(old | Q(measured_at=None), node=node, delete_wanted=False))
+    return list(
+        Volume.objects.filter(old | Q(measured_at=None), node=node, delete_wanted=False, missing_at=None)
+    )
 
 
-def volumes_found(node: Node, there: Collection[tuple[str, str]]) -> None:
-    """Create rows for folders (the owner's, the volume's name) that have none, and delete rows whose folder is gone."""
+def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: datetime) -> None:
+    """Create rows for folders (the owner's, the volume's name) that have none, and mark rows whose folder is gone.
+
+    `there` is what the machine had at `looked_at`.
+    """
     rows = {(row.folder, row.name): row for row in Volume.objects.filter(node=node, delete_wanted=False)}
     if new := set(there) - rows.keys():
         people = {folder_name(owner.did): owner for owner in Identity.objects.all()}
@@ -121,13 +126,35 @@ def volumes_found(node: Node, there: Collection[tuple[str, str]]) -> None:
         ]
         Volume.objects.bulk_create(found, ignore_conflicts=True)
     for place, row in rows.items():
-        if place not in there and not row.charges:
-            volume_gone(row)
+        if place in there:
+            volume_back(row)
+        elif row.name.startswith(".") or row.owner_id is None:
+            volume_gone(row)  # no ensemble can name it
+        elif not row.charges and row.created_at < looked_at:
+            volume_missing(row, looked_at)
+
+
+def volume_missing(row: Volume, now: datetime) -> None:
+    """Note that the files of a volume are gone. The row stays, so that nothing starts on an empty one unawares."""
+    if row.missing_at is None:
+        Volume.objects.filter(pk=row.pk).update(missing_at=now, used_bytes=0, settled_bytes=0, charges={})
+        _room_changed(row)
+
+
+def volume_back(row: Volume) -> None:
+    """Note that the files of a missing volume are back."""
+    if row.missing_at is not None:
+        Volume.objects.filter(pk=row.pk).update(missing_at=None, measured_at=None)
+        _room_changed(row)
 
 
 def volume_gone(row: Volume) -> None:
     """Delete the row of a volume whose folder is gone, and wake deployments that wait for its space."""
     Volume.objects.filter(pk=row.pk).delete()
+    _room_changed(row)
+
+
+def _room_changed(row: Volume) -> None:
     changed(f"node.{row.node_id}")
     freed.send(sender=None, node_id=row.node_id)
 

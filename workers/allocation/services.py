@@ -81,7 +81,7 @@ from workers.secret.fetching import Awaited, with_secrets
 from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 from workers.volume.people import as_person
-from workers.volume.services import SIZES
+from workers.volume.services import SIZES, volume_awaited
 from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
 # The exit code of a process that was killed.
@@ -227,6 +227,9 @@ def allocation_start(allocation_id: str) -> None:
     if other := writer_ending(allocation):
         # A database must not open files that the one before still writes while it shuts down. The sweep tries again.
         let_go(allocation, progress=f"waits until {other}")
+        return
+    if gone := volume_awaited(allocation):
+        let_go(allocation, progress=f"waits: {gone}"[:120])
         return
     try:
         if allocation.spec.get("volume"):

@@ -20,7 +20,7 @@ from workers.browse.source import in_folder, kept
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.executors.registry import executors
 from workers.remote.nodes.client import VOLUME, NodeTerminal, on_other_node
-from workers.remote.terminal import open_remote
+from workers.remote.terminal import open_remote, open_remote_volume
 from workers.volume.folders import folder_of
 
 logger = logging.getLogger(__name__)
@@ -53,6 +53,10 @@ class AllocationTerminals:
         volume = Volume.objects.select_related("node").filter(pk=volume_id, delete_wanted=False).first()
         if volume is None:
             raise Unopened("not_found", "the volume no longer exists")
+        if volume.missing_at:
+            raise Unopened("gone", f"the files of the volume {volume.name} on {volume.node.name} are gone")
+        if volume.node.site:
+            return open_remote_volume(volume, command)
         if on_other_node(volume.node):
             return NodeTerminal(volume.node, volume.pk, command, VOLUME)
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)

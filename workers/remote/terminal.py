@@ -1,4 +1,4 @@
-"""A terminal of an allocation on another site: opened by a signed message, carried by a WebSocket.
+"""A terminal of an allocation or a volume on another site: opened by a signed message, carried by a WebSocket.
 
 The answer to the signed message is a ticket, which is valid once and for half a minute. The WebSocket uses the same
 format as terminals of people (docs/terminal.md). This site is the client, so the rest of it sees a usual `Terminal`.
@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
@@ -19,8 +20,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import BROWSE_SINCE
 from deployments.models import Allocation
 from deployments.outside import Command, Unopened
-from deployments.remote.services.routing import route_to_allocation, site_of
-from node.models import Peer
+from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site, site_of
+from deployments.remote.volume.messages import FILES
+from deployments.remote.volume.selectors import only_listed
+from node.models import Peer, Volume
 from node.peers.rules.addresses import PIN_MARK
 from workers.transport.sockets import socket_to
 
@@ -47,15 +50,33 @@ def open_remote(allocation: Allocation, command: Command) -> RemoteTerminal:
         if peer is not None and not peer.reaches(BROWSE_SINCE):
             text = f"{peer} runs release {peer.version or 'unknown'}, which cannot show files: {BROWSE_SINCE} can"
             raise Unopened("older_release", text)
+    return _opened(partial(route_to_allocation, allocation, "exec", asked), str(allocation))
+
+
+def open_remote_volume(volume: Volume, command: Command) -> RemoteTerminal:
+    """Work on the files of a volume on another site; Unopened says why that is not possible."""
+    if why := only_listed(volume.node):
+        raise Unopened("older_release", why)
+    asked = {
+        "Peer": volume.node.peer_id,
+        "Name": volume.stored_as,
+        "Files": command.files,
+        "Command": list(command.argv),
+    }
+    return _opened(partial(route_to_site, volume.node.site, FILES, asked), volume.name)
+
+
+def _opened(ask: Callable[[], Routed], what: str) -> RemoteTerminal:
+    """Ask a site for a ticket, and open its WebSocket."""
     try:
-        answer = route_to_allocation(allocation, "exec", asked)
+        answer = ask()
     except Refusal as refusal:
         raise Unopened(refusal.code, refusal.detail) from refusal
     path = str(answer.payload.get("Path", ""))
     if not path.startswith("/ws/site/exec/"):
         raise Unopened("exec_failed", "the answer of the other site has no path to a terminal")
     socket, address = _connected(answer.places, path)
-    terminal = RemoteTerminal(socket, f"{address} {allocation}")
+    terminal = RemoteTerminal(socket, f"{address} {what}")
     terminal.begin()
     return terminal
 

@@ -34,6 +34,8 @@ OF_THE_SITE: dict[str, dict[str, Any]] = {
     "sites": every("workers.tasks.sites.sweep", NUMBERS.sites_sweep_s, "network"),
     "remote-stats": every("workers.tasks.streams.sample", NUMBERS.allocation_sample_s, "network"),
     "remote-logs": every("workers.tasks.streams.logs", NUMBERS.remote_logs_look_s, "network"),
+    "remote-volumes": every("workers.tasks.volumes.known", NUMBERS.volume_remote_s, "network"),
+    "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
 OF_THE_NODE: dict[str, dict[str, Any]] = {

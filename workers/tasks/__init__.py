@@ -15,6 +15,7 @@ from workers.tasks import (
     sites,
     stats,
     streams,
+    volumes,
 )
 
 __all__ = [
@@ -32,4 +33,5 @@ __all__ = [
     "sites",
     "stats",
     "streams",
+    "volumes",
 ]

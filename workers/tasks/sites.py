@@ -24,9 +24,11 @@ from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
 from node.peers.services.sending import ask, of_peer
+from node.volume.people import PEOPLE_SINCE
 from workers.allocation.reconciliation import guarded
 from workers.allocation.services import advance_in_thread
 from workers.remote.bids import bids_ask
+from workers.remote.volumes import deleted_there, to_delete
 from workers.runtime.threads import ThreadPool
 
 logger = logging.getLogger(__name__)
@@ -105,6 +107,11 @@ def _say(share: Share) -> bool | None:
             # Grant this first, because the site reports as soon as it has committed. The grant may also have expired
             # during a long interruption.
             ensemble_grant(share.site, share.deployment_id)
+        if message.behavior == conversation.COMMIT:
+            # A volume that its owner has deleted must not come back with its files.
+            for volume in to_delete(peer):
+                if volume.owner_id == share.deployment.owner_id and peer.reaches(PEOPLE_SINCE):
+                    deleted_there(peer, volume)
         # Try only once, because the row says when to try again.
         answer = ask(
             of_peer(peer), message.behavior, message.payload, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1

@@ -16,16 +16,21 @@ from datetime import timedelta
 from pathlib import Path
 
 from django.conf import settings
+from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from deployments.models import Allocation
 from deployments.rules import states
 from node.models import Node, Volume
+from node.volume.people import name_parts
 from node.volume.services import (
+    volume_back,
     volume_begin,
     volume_gone,
     volume_measured,
+    volume_missing,
     volume_mounted,
     volumes_due,
     volumes_found,
@@ -67,7 +72,8 @@ class Sizes:
         if not there and not Volume.objects.filter(node=node).exists():
             return
         volumes_set_aside(node, functools.partial(set_aside, root))
-        volumes_found(node, found_folders(root))
+        looked_at = timezone.now()
+        volumes_found(node, found_folders(root), looked_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
             WALKS.take(("delete", row.pk), functools.partial(volume_remove, row))
         _settle_ended(node)
@@ -154,6 +160,22 @@ class Sizes:
 
 
 SIZES = Sizes()
+
+
+def volume_awaited(allocation: Allocation) -> str:
+    """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
+    names = [one.get("src") for one in allocation.spec.get("volume") or ()]
+    unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
+    rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
+    for row in rows.filter(Q(name__in=names) | unnamed):
+        name, key = name_parts(row.name) if allocation.deployment.site else (row.name, "")
+        if row.deployment_name and key != allocation.deployment.person:
+            continue
+        if not os.path.lexists(folder_of(settings.DMS_HOME.root, row.folder, row.name)):
+            volume_missing(row, timezone.now())
+            return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
+        volume_back(row)
+    return ""
 
 
 def volume_remove(row: Volume) -> None:

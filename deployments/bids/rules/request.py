@@ -77,7 +77,7 @@ class RequestedNode:
     `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
     `platforms`: platforms of images, and `kvm` for guests that need it, each with its path.
     `later_features`: those of `LATER_FEATURES` that it uses.
-    `volume_at`: the name of the node `peer`, if it was chosen because it has volumes that the ensemble node mounts.
+    `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
 
     The message lists `later_features` and `unmounted` among the allowances. No owner has allowed them, so a release
     refuses the features that it does not know. Host paths are not in the message: the provider checks them at the
@@ -97,7 +97,7 @@ class RequestedNode:
     own: bool = False
     later_features: frozenset[str] = frozenset()
     platforms: tuple[tuple[str, str], ...] = ()
-    volume_at: str = ""
+    volume_reason: Reason | None = None
 
     def document(self) -> dict[str, Any]:
         """Return the original's BidRequestV1, with further members: `Parts`, `Peer`, `Allowances` and `Platforms`."""

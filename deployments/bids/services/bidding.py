@@ -29,7 +29,7 @@ from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node
 
-__all__ = ["demand_of", "needed", "needed_by_node", "offers"]
+__all__ = ["demand_of", "location_reasons", "needed", "needed_by_node", "offers"]
 
 
 def demand_of(ensemble: Ensemble) -> Demand:
@@ -90,6 +90,12 @@ def _offers(
         reasons += fitting.lacks(
             asked.parts, asked.static_ports, asked.dynamic_ports, own=asked.own, asker=owner
         )
+        if (
+            asked.volume_reason
+            and asked.peer == node.peer_id
+            and {one.check for one in reasons} - {"executor"}
+        ):
+            reasons += (asked.volume_reason,)  # it says why no other node takes over
         found[asked.name] = [line(item, subject=asked.name, peer=node.name) for item in reasons]
         if not reasons:
             fitting.take(asked.parts, asked.static_ports, asked.dynamic_ports)
@@ -112,17 +118,8 @@ def _refusals(
                 hint="leave it out of exclude_peers",
             )
         )
-    if asked.volume_at and asked.peer != node.peer_id:
-        reasons.append(
-            Reason(
-                "volume",
-                f"its volumes are on the node {asked.volume_at}",
-                f"nodes.{asked.name}.peer",
-                needed=f"the node {asked.volume_at}",
-                available=node.name,
-                hint=f"set `peer` to {node.peer_id} to begin with new volumes here",
-            )
-        )
+    if asked.volume_reason and asked.peer != node.peer_id:
+        reasons.append(asked.volume_reason)
     elif asked.peer and asked.peer != node.peer_id:
         reasons.append(
             Reason(
@@ -134,8 +131,8 @@ def _refusals(
                 hint="remove `peer`, or give the peer id of a node that is connected",
             )
         )
-    if not asked.peer or asked.volume_at:
-        reasons += _location(node, asked.name, asked.location)
+    if not asked.peer or asked.volume_reason:
+        reasons += location_reasons(node, asked.name, asked.location)
     if asked.allowances:
         reasons += lacking(asked.allowances, allowed_to(node, owner), way_to(node, owner))
     for kind, path in asked.unmounted:
@@ -198,7 +195,8 @@ def _place(key: str, value: object) -> str:
     return continent_of(str(value)) if key == "continent" else str(value)
 
 
-def _location(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
+def location_reasons(node: Node, name: str, constraint: Mapping[str, Any]) -> Sequence[Reason]:
+    """Return why the place of a node does not meet the `location` of the ensemble node `name`."""
     place = place_of(node)
 
     def satisfies(item: Mapping[str, Any]) -> bool:

@@ -25,6 +25,7 @@ from deployments.remote.services import shares
 from deployments.remote.services.leases import LATE, SILENT, STARTING, redeploys
 from deployments.remote.services.reports import BEGUN, ENDED_THERE, LEASE_OVER, report_take
 from deployments.rules import states
+from deployments.rules.reasons import sentence
 from deployments.selectors import in_phase
 from deployments.services.deadlines import restarts
 from deployments.services.timeline import announce, record
@@ -281,7 +282,7 @@ def redeploy_step(
         outcome = negotiation.find_placement(deployment, ensemble, usage, now, request=request, names=missing)
         if outcome.kind != negotiation.DONE:
             if outcome.kind == negotiation.REFUSED:
-                why = outcome.reasons[0].get("message", "") if outcome.reasons else "no node bid"
+                why = sentence(outcome.reasons[0]) if outcome.reasons else "no node bid"
                 _say(deployment, f"{', '.join(missing)} cannot be placed now: {why}")
             return PARTLY
         record(deployment, "bid", f"{', '.join(outcome.names)} bids for {', '.join(missing)}")

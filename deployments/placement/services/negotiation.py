@@ -28,7 +28,7 @@ from deployments.placement.services.commit import commit_placement
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services import shares
 from deployments.rules.reasons import Line, line
-from deployments.volume.selectors import request_for
+from deployments.volume.places import note_left_behind, request_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead, release
 from node.peers.selectors.names import site_name
 from node.wake import NETWORK, wake
@@ -88,7 +88,7 @@ def find_placement(
             BidRequest.objects.filter(deployment=deployment, decided=True).delete()
         deployment.attempt += 1
         Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
-        asked = request_for(deployment.owner, ensemble, names)
+        asked = request_of(deployment, ensemble, names)
         request, answers = round_open(deployment, asked, usage, now, ahead)
         if request.closed_at is None:
             wake(COLLECT, request.pk, queue=NETWORK)
@@ -122,7 +122,7 @@ def commit_winners(
     listed = shares.of_round(deployment)
     winners = winners or won(deployment)
     if listed:
-        return _agreed(deployment, ensemble, listed, list(winners))
+        return _agreed(deployment, ensemble, listed, winners)
     own = {name: bid.node for name, bid in winners.items() if not bid.node.site}
     try:
         with transaction.atomic():
@@ -140,23 +140,27 @@ def commit_winners(
             and deployment.allocations.order_by().values("node").distinct().count() > 1
         ):
             shares.tell_addresses(deployment, ensemble)
+        note_left_behind(deployment, ensemble, own)
         return Outcome(kind=DONE)
     shares.shares_open(deployment, {name: bid for name, bid in winners.items() if name not in own})
     return WAIT
 
 
-def _agreed(deployment: Deployment, ensemble: Ensemble, listed: list[Share], names: Sequence[str]) -> Outcome:
+def _agreed(
+    deployment: Deployment, ensemble: Ensemble, listed: list[Share], winners: Mapping[str, Bid]
+) -> Outcome:
     found = {share.state for share in listed}
     if found & {Share.State.REFUSED, Share.State.REVERTING, Share.State.ENDED}:
         refused = [share for share in listed if share.problem]
         shares.shares_take_back(deployment, epoch=deployment.attempt)
-        allocations_delete(deployment, names)
+        allocations_delete(deployment, list(winners))
         who = ", ".join(site_name(share.site) for share in refused)
         why = "; ".join(str(share.problem.get("detail", "")) for share in refused)
         return Outcome(
             kind=REFUSED, detail=f"{who}: {why}", reasons=shares.refusal_lines(refused), without=who
         )
     if found == {Share.State.COMMITTED}:
+        note_left_behind(deployment, ensemble, {name: bid.node for name, bid in winners.items()})
         shares.shares_allocate(deployment, ensemble, listed)
         return WAIT
     return Outcome(kind=DONE) if found == {Share.State.ALLOCATED} else WAIT

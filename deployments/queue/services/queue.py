@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -29,7 +29,7 @@ from deployments.rules import states
 from deployments.rules.reasons import Line, line, may_pass, shortage
 from deployments.selectors import in_queue
 from deployments.services.timeline import announce, record
-from deployments.volume.selectors import request_for
+from deployments.volume.places import request_of
 from node.machine.rules.ledger import kept_gaps
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node, Peer
@@ -105,7 +105,7 @@ def may_be_back(node: Node, executors: Iterable[str], now: datetime) -> bool:
 
 
 def can_wait(
-    deployment: Deployment, ensemble: Ensemble, missing: Iterable[str], reasons: Iterable[Line]
+    deployment: Deployment, ensemble: Ensemble, missing: Collection[str], reasons: Collection[Line]
 ) -> bool:
     """Return whether waiting can help: the deployment would fit if this node, or those that refused, were empty.
 
@@ -114,10 +114,20 @@ def can_wait(
     """
     if may_pass(missing, reasons) or refused_lately(deployment):
         return True
-    requested = request_for(deployment.owner, ensemble)
+    requested = request_of(deployment, ensemble)
+    if _volumes_away(requested, missing, reasons):
+        return True
     found = bidding.offers(deployment.orchestrator, requested, None, owner=deployment.owner, empty=True)
     checks = {reason["check"] for reasons in found.values() for reason in reasons}
     return not (checks - {"executor"} if deployment.queued_at is not None else checks)
+
+
+def _volumes_away(requested: Requested, missing: Collection[str], reasons: Collection[Line]) -> bool:
+    """Return whether an ensemble node waits for its volumes: their node does not answer, or somebody has to decide."""
+    held = {node.name: node.peer for node in requested.nodes if node.volume_reason and node.name in missing}
+    names = dict(Node.known.filter(peer_id__in=held.values()).values_list("peer_id", "name"))
+    answered = {(reason["subject"], reason["peer"]) for reason in reasons}
+    return any((name, names.get(peer)) not in answered for name, peer in held.items())
 
 
 def asks_others(deployment: Deployment, requested: Requested) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Q
@@ -27,11 +28,14 @@ from deployments.remote.services.grants import ensemble_grant, ensemble_path, en
 from deployments.remote.services.leases import asked_next, given_up, lease_asked, lease_s
 from deployments.remote.services.reports import newest, report_take
 from deployments.remote.services.shares import environment_of, ports_told, remote_end
+from deployments.remote.volume.selectors import MISSING, as_stored
+from deployments.remote.volume.services import COMPARE
 from deployments.rules import states
 from deployments.services.unconfirmed_ends import ends_known, settle
 from node.models import Node, Peer
 from node.peers.exclusions import CODE as PEER_ENDED
 from node.volume.people import PEOPLE_SINCE, person_key
+from node.wake import NETWORK, wake
 
 State = Share.State
 COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
@@ -41,6 +45,7 @@ PASSING = {
     "rate_limit_exceeded",
     "mailbox_full",
     "request_timeout",
+    "volume_mounted",
     "internal_error",
 }
 # The members that are read of a job's state; a later release may add others.
@@ -91,17 +96,18 @@ def message_due(share: Share, now: datetime) -> Message | None:
 def _commitment(share: Share, now: datetime) -> dict[str, Any]:
     deployment = share.deployment
     ensemble = Ensemble.from_document(deployment.ensemble)
-    nodes = Node.known.in_bulk(list(share.nodes.values()))
-    peers = {str(key): node.peer_id for key, node in nodes.items()}
+    known = Node.known.in_bulk(list(share.nodes.values()))
+    nodes = {name: known[UUID(key)] for name, key in share.nodes.items()}
     version = Peer.objects.filter(did=share.site).values_list("version", flat=True).first() or ""
     named = {item for name in share.nodes for item in ensemble.nodes[name].allocations}
-    later = {"Person": person_key(deployment.owner.did, share.site)} if reaches(version, PEOPLE_SINCE) else {}
-    return later | {
+    part, expected = as_stored(deployment, part_of(ensemble, share.nodes), nodes)
+    later = {"Person": person_key(deployment.owner.did, share.site), "Volumes": expected}
+    return (later if reaches(version, PEOPLE_SINCE) else {}) | {
         "Nonce": share.epoch,
         "Name": deployment.name,
         "Deadline": deadline_of(deployment, now).isoformat(),
-        "Nodes": {name: peers[key] for name, key in share.nodes.items()},
-        "Ensemble": for_release(part_of(ensemble, share.nodes), version).document(),
+        "Nodes": {name: node.peer_id for name, node in nodes.items()},
+        "Ensemble": for_release(part, version).document(),
         "Attempts": {name: count for name, count in deployment.attempts_before.items() if name in named},
     }
 
@@ -195,6 +201,8 @@ def share_refused(share: Share, message: Message, refusal: Refusal, now: datetim
                 state=State.REFUSED, problem=refusal.problem(), heard_at=now, lease_until=None
             )
             _ungrant_if_last(share)
+            if refusal.code == MISSING:
+                wake(COMPARE, share.site, queue=NETWORK)
 
 
 def share_unreached(

@@ -29,6 +29,7 @@ from deployments.models import Allocation, AllocationAttempt, Bid, BidRequest, D
 from deployments.placement.services.commit import commit_placement, promise
 from deployments.quota.services import enforce
 from deployments.remote.services.ended_jobs import job_end
+from deployments.remote.volume.selectors import demand_stored
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from deployments.services.submit import refuse_forbidden
@@ -51,13 +52,14 @@ class Commitment:
     deadline_at: datetime | None = None
     attempts: Mapping[str, int] = field(default_factory=dict)
     person: str = ""
+    volumes: Mapping[str, list[str]] = field(default_factory=dict)
 
 
 def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str, Any]:
     """Commit what was bid and store the job; a repeated request gets the same answer.
 
     Raise Refusal `no_bid`, `bid_expired`, `not_as_bid`, `stale_epoch`, `previous_epoch_ending`, or one for confinement,
-    the quota or missing resources.
+    the quota, a missing volume or missing resources.
     """
     ensemble = parse_document(asked.ensemble).required()
     with transaction.atomic():
@@ -70,6 +72,7 @@ def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str,
             refuse_forbidden(
                 part_of(ensemble, [name for name, has in providers.items() if has == node]), node, invoker
             )
+        demand_stored(invoker, asked.volumes)
         bid_unlock(invoker, asked.ensemble_id)
         demand = replace(demand_of(ensemble), lasts_s=_announced_s(invoker, asked))
         enforce(invoker, demand)

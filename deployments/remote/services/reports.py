@@ -23,6 +23,7 @@ from deployments.models import Allocation, Deployment, Job, Share
 from deployments.nodes.services.loss import note_node_back, note_node_lost
 from deployments.remote.messages import LEASE_MAX_S
 from deployments.remote.services.leases import asked_next
+from deployments.remote.volume.services import COMPARE, volumes_mounted_there
 from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED
 from deployments.services.timeline import announce, record
@@ -197,11 +198,15 @@ def report_take(share: Share, report: Mapping[str, Any], now: datetime) -> bool:
         for row in deployment.allocations.filter(node__site=share.site).select_related("node").defer("spec")
     }
     changed = False
+    times = {row.pk: (row.started_at, row.ended_at) for row in rows.values()}
     for told in list(report.get("Allocations") or ())[: len(rows)]:
         row = rows.get((str(told.get("node")), str(told.get("name"))))
         if row is not None and _may_tell(row, told):
             _node_reported(row.node, told.get("node_lost") is True, now)
             changed |= _taken(deployment, row, _unasked(share, row, told, report))
+    if moved := [row for row in rows.values() if (row.started_at, row.ended_at) != times[row.pk]]:
+        volumes_mounted_there([row for row in moved if row.started_at not in (None, times[row.pk][0])], now)
+        wake(COMPARE, share.site, queue=NETWORK)
     if changed:
         announce(deployment)
     return True

@@ -61,11 +61,17 @@ def route_to_allocation(
     share = Share.objects.filter(deployment=allocation.deployment_id, site=site).order_by("-epoch").first()
     if share is None:
         raise Refusal("not_found", f"{site_name(site)} never had {allocation}", status=404)
+    asked = {"Epoch": share.epoch, "AllocName": str(allocation)} | dict(payload)
+    return route_to_site(site, path_at(allocation.deployment_id, what), asked, timeout_s=timeout_s)
+
+
+def route_to_site(
+    site: str, behavior: str, asked: Payload, *, timeout_s: float = NUMBERS.stream_open_timeout_s
+) -> Routed:
+    """Send a request to a site; see `route_to_allocation`."""
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Unreachable("address", f"{site} is no longer a known site")
-    asked = {"Epoch": share.epoch, "AllocName": str(allocation)} | dict(payload)
-    behavior = path_at(allocation.deployment_id, what)
     to = of_peer(peer)
     answer = ask(to, behavior, asked, timeout_s=timeout_s, rounds=2)
     places = tuple(

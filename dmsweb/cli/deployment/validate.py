@@ -101,7 +101,8 @@ def tell_volumes(session: Session, volumes: Iterable[Mapping[str, Any]]) -> None
     """Print to stderr which volumes are new and which exist already."""
     for one in volumes:
         similar = f"; {one['similar']} exists already: did you mean that one?" if one["similar"] else ""
-        session.output.log(f"volume {one['name']} {'exists already' if one['exists'] else 'is new'}{similar}")
+        plain = f"volume {one['name']} {'exists already' if one['exists'] else 'is new'}{similar}"
+        session.output.log(one.get("note") or plain)
 
 
 def resolved(

@@ -1,8 +1,9 @@
-"""`volume`: lists volumes with their sizes, shows one with what mounts it, and deletes one."""
+"""`volume`: lists volumes with their sizes, shows one with what mounts it, deletes one, and says whose one is."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import click
 
@@ -15,6 +16,16 @@ volume = verbs("volume", help="List, show or delete volumes. A volume stays unti
 
 def _size(bytes_: int) -> str:
     return f"{bytes_ / (1 << 20):,.1f} MiB"
+
+
+def _content(item: Mapping[str, Any]) -> str:
+    if item.get("Missing"):
+        return "files gone"
+    return "unknown" if item.get("Site") and not item.get("MeasuredAt") else _size(item["UsedBytes"])
+
+
+def _owner(item: Mapping[str, Any]) -> str:
+    return str(item["OwnerName"] or "unknown") + (" (and others)" if item.get("Disputed") else "")
 
 
 @verb(
@@ -31,27 +42,42 @@ def listing(session: Session, node: str) -> None:
         rows = [
             [
                 item["Name"],
-                _size(item["UsedBytes"]),
+                _content(item),
                 item["Node"],
-                item["OwnerName"] or "unknown",
+                _owner(item),
                 item["Team"],
                 ", ".join(name[:8] + name[64:] for name in item["MountedBy"]) or "-",
+                str(item.get("ID", "")),
             ]
             for item in answer["Volumes"]
         ]
         if not rows:
             out.line(f"no volumes; one begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE")
             return
-        out.table(table(["volume", "size", "node", "owner", "team", "mounted by"], rows))
+        out.table(table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
         count = answer["Total"]
         out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {_size(answer['UsedBytes'])}")
 
     session.show(answer, people)
 
 
+_NUMBER = click.option(
+    "--id",
+    "number",
+    type=click.IntRange(1),
+    help="Number of the volume in the list, if its name is not enough.",
+)
+
+
+def _named(name: str, number: int | None, **more: str) -> dict[str, object]:
+    """Return the members that choose a volume. Empty ones are left out, so that earlier releases accept the rest."""
+    return {key: value for key, value in {"Name": name, "ID": number, **more}.items() if value}
+
+
 def _which(function: Callable[..., None]) -> Callable[..., None]:
     """Add the argument and the options that choose one volume."""
     for option in (
+        _NUMBER,
         click.option(
             "--owner",
             default="",
@@ -72,9 +98,9 @@ def _which(function: Callable[..., None]) -> Callable[..., None]:
 
 @verb("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
 @_which
-def show(session: Session, name: str, node: str, owner: str) -> None:
+def show(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     """Invoke /dms/node/volume/info."""
-    payload = {"Name": name} | ({"Owner": owner} if owner else {})
+    payload = _named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/info", about(node, payload))
 
     def people(out: Output) -> None:
@@ -83,9 +109,9 @@ def show(session: Session, name: str, node: str, owner: str) -> None:
         rows = [
             ("volume", answer["Name"]),
             ("node", answer["Node"]),
-            ("owner", answer["OwnerName"] or "unknown"),
+            ("owner", _owner(answer)),
             ("team", answer["Team"] or "-"),
-            ("size", _size(answer["UsedBytes"])),
+            ("size", _content(answer)),
             ("last use", moment(answer.get("MountedAt") or "-")),
             ("created", moment(answer["CreatedAt"])),
             ("owner's disk quota", f"{_size(answer['QuotaUsedBytes'])}, {limit}".replace(", of", " of")),
@@ -116,9 +142,26 @@ def show(session: Session, name: str, node: str, owner: str) -> None:
     group=volume,
 )
 @_which
-def delete(session: Session, name: str, node: str, owner: str) -> None:
+def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     """Invoke /dms/node/volume/delete."""
-    payload = {"Name": name} | ({"Owner": owner} if owner else {})
+    payload = _named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/delete", about(node, payload))
     text = f"{name} on {answer['Node']} is deleted; {_size(answer['UsedBytes'])} will be free in a moment"
+    session.show(answer, lambda out: out.line(text))
+
+
+@verb(
+    "assign",
+    help="Say whose volume on another site this is, if several people used it or its owner is unknown.",
+    group=volume,
+)
+@click.argument("name")
+@click.option("--to", required=True, metavar="PERSON", help="Who gets it. The others begin with new ones.")
+@click.option("--node", default="", metavar="NAME", help="Node of the volume.")
+@click.option("--as", "new_name", default="", metavar="NAME", help="Its name from now on.")
+@_NUMBER
+def assign(session: Session, name: str, to: str, node: str, new_name: str, number: int | None) -> None:
+    """Invoke /dms/node/volume/assign."""
+    answer = session.call("/dms/node/volume/assign", about(node, _named(name, number, To=to, As=new_name)))
+    text = f"{answer['Name']} on {answer['Node']} belongs to {answer['OwnerName']}"
     session.show(answer, lambda out: out.line(text))

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -13,11 +15,17 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.nodes.services.loss import node_beat
 from deployments.placement.plan import plan
+from deployments.rules import states
 from deployments.services.advance import deployment_advance
 from deployments.services.stop import stop_ask
-from node.models import Node
-from node.volume.services import volume_mounted
+from deployments.volume.removal import volume_delete
+from deployments.volume.told import volumes_told
+from node.models import Node, Volume
+from node.volume.services import volume_mounted, volumes_found
 from tests.unit.deployments import world
+from workers.allocation.services import allocation_start
+from workers.volume.folders import named_folder
+from workers.volume.services import volume_awaited
 
 pytestmark = pytest.mark.django_db
 VOLUME = {"type": "local", "name": "data", "src": "data", "mount_destination": "/data"}
@@ -43,8 +51,8 @@ def data_at(node: Node, owner: Identity) -> None:
     volume_mounted(node, owner=owner, folder=owner.did, name="data", now=timezone.now())
 
 
-def deployed(host: Node, owner: Identity, tree: dict[str, Any]) -> Deployment:
-    deployment = world.submit(host, owner, tree)
+def deployed(host: Node, owner: Identity, tree: dict[str, Any], **asked: Any) -> Deployment:
+    deployment = world.submit(host, owner, tree, **asked)
     deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     return deployment
@@ -70,12 +78,123 @@ def test_without_room_there_it_says_where_the_volume_is(three: tuple[Node, Node,
     assert deployed(three[0], owner, database(peer=three[1].peer_id)).allocations.get().node == three[1]
 
 
-def test_the_volumes_of_a_lost_node_hold_nobody(three: tuple[Node, Node, Node]) -> None:
+def lose(node: Node) -> None:
+    late = timezone.now() - timedelta(seconds=NUMBERS.share_lost_s + NUMBERS.node_lost_after_s + 1)
+    Node.objects.filter(pk=node.pk).update(last_seen_at=late, lost_at=late)
+
+
+def drain(node: Node) -> None:
+    Node.objects.filter(pk=node.pk).update(draining_at=timezone.now())
+
+
+def notices(deployment: Deployment) -> list[str]:
+    return list(deployment.events.filter(kind="notice").values_list("text", flat=True))
+
+
+@pytest.mark.parametrize("away", [lose, drain])
+def test_without_the_node_of_its_volume_it_is_refused_or_waits(
+    three: tuple[Node, Node, Node], away: Callable[[Node], None]
+) -> None:
     owner = world.make_owner()
     data_at(three[2], owner)
-    late = timezone.now() - timedelta(seconds=NUMBERS.node_lost_after_s + 1)
-    Node.objects.filter(pk=three[2].pk).update(last_seen_at=late)
-    assert deployed(three[0], owner, database()).allocations.get().node in three[:2]
+    away(three[2])
+    refused = deployed(three[0], owner, database())
+    assert refused.status == states.FAILED
+    assert f"wait for {three[2].name} (--queue)" in refused.reason and "`peer`" in refused.reason
+    waiting = deployed(three[0], owner, database(), queue=True)
+    assert waiting.queued_at is not None and not waiting.allocations.exists()
+    Node.objects.filter(pk=three[2].pk).update(last_seen_at=timezone.now(), lost_at=None, draining_at=None)
+    deployment_advance(waiting.pk, has_room=True)
+    assert waiting.allocations.get().node == three[2]
+
+
+def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    drain(three[0])
+    reasons = plan(owner=owner, node=three[0], ensemble=database()).reasons
+    assert "volume" in {one["check"] for one in reasons if one["peer"] == three[0].name}
+
+
+def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    assert [told.exists for told in volumes_told(owner, world.parse_or_refuse(database())[0])] == [True]
+    assert notices(deployed(three[0], owner, database(peer=three[1].peer_id))) == [
+        f"volume data is new on the node that `peer` names; the one on {three[2].name} stays there",
+        f"the volume data stays behind on {three[2].name}; on {three[1].name}, here begins with an empty one",
+    ]
+
+
+def test_redeploy_moves_and_says_what_stayed_behind(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[2], owner)
+    deployment = deployed(three[0], owner, database(failure_recovery="redeploy"))
+    world.started(deployment.allocations.get())
+    deployment_advance(deployment.pk)
+    lose(three[2])
+    deployment_advance(deployment.pk)
+    assert deployment.allocations.get().node in three[:2]
+    assert notices(deployment)[-1].startswith(f"the volume data stays behind on {three[2].name}")
+
+
+def test_volumes_on_two_nodes_leave_the_choice_to_their_owner(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[1], owner)
+    volume_mounted(three[2], owner=owner, folder=owner.did, name="logs", now=timezone.now())
+    tree = database()
+    tree["allocations"]["db"]["volumes"] = [VOLUME, "logs:/logs"]
+    refused = deployed(three[0], owner, tree)
+    assert "no node has all of its volumes" in refused.reason and three[1].peer_id in refused.reason
+    tree["nodes"]["here"]["peer"] = three[1].peer_id
+    assert deployed(three[0], owner, tree).allocations.get().node == three[1]
+
+
+def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) -> None:
+    owner, homes = world.make_owner(), {"a": three[2], "b": three[1]}
+    for name, node in homes.items():
+        last = f"{'0' * 64}_{name}.{name}"
+        volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+    tree = world.ensemble(
+        {name: world.allocation("service", volumes=[VOLUME]) for name in homes},
+        nodes={name: {"allocations": [name]} for name in homes},
+    )
+    assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
+
+
+def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
+    three: tuple[Node, Node, Node],
+) -> None:
+    owner = world.make_owner()
+    deployed(three[0], owner, database(peer=three[2].peer_id), name="first")
+    assert deployed(three[0], owner, database(), name="second").allocations.get().node == three[2]
+
+
+def test_a_volume_without_its_files_holds_until_it_is_deleted(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    volumes_found(three[0], (), timezone.now())
+    refused = deployed(three[0], owner, database())
+    assert "the files of the volume data" in refused.reason and "volume delete data" in refused.reason
+    waiting = deployed(three[0], owner, database(), queue=True)
+    assert waiting.queued_at is not None
+    volume_delete(Volume.objects.get())
+    deployment_advance(waiting.pk, has_room=True)
+    assert waiting.allocations.exists()
+
+
+def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    folder = named_folder(settings.DMS_HOME.root, owner.did, "data")
+    volume_mounted(three[0], owner=owner, folder=folder.parent.name, name="data", now=timezone.now())
+    allocation = deployed(three[0], owner, database()).allocations.get()
+    folder.rmdir()
+    allocation_start(allocation.pk)
+    allocation.refresh_from_db()
+    assert allocation.status == "pending" and allocation.progress.endswith("volume delete data")
+    assert not folder.exists()
+    folder.mkdir()
+    assert not volume_awaited(allocation) and Volume.objects.get().missing_at is None
 
 
 def test_the_node_with_the_volumes_must_be_where_the_ensemble_wants_it(

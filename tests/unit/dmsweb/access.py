@@ -55,6 +55,8 @@ A: /dms/ensemble/{id}/allocation/restart /dms/ensemble/{id}/allocation/shutdown
 A: /dms/ensemble/{id}/allocation/start /dms/ensemble/{id}/allocation/health
 A: /dms/ensemble/{id}/allocation/health/register
 A: /dms/ensemble/{id}/allocation/stats /dms/ensemble/{id}/report /dms/ensemble/{id}/state
+A: /dms/deployment/volume/delete /dms/deployment/volume/files /dms/deployment/volume/list
+D: /dms/node/volume/assign
 A: /dms/allowance/give /dms/allowance/withdraw
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
 V: /dms/organisation/join /dms/organisation/open
@@ -161,7 +163,8 @@ V: POST:api/v1/<path:path> POST:api/v1/tokens/ DELETE:api/v1/tokens/(?P<token_ke
 V: POST:capabilities/do/ POST:deployments/check/ POST:jobs/<str:pk>/stop/ nodes/invite/
 V: POST:peers/<int:pk>/block/ POST:peers/<int:pk>/messages/<int:number>/ peers/invite/
 V: POST:vm-images/<int:pk>/delete/
-V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/ POST:secrets/<int:pk>/delete/
+V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/
+V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
 D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POST:vm-images/
 OP: POST:queue/ POST:account/quota/ POST:nodes/<uuid:pk>/benchmark/ POST:nodes/<uuid:pk>/capability/

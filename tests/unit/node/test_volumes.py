@@ -112,11 +112,15 @@ def test_a_walk_that_began_before_another_one_changes_nothing(node: Node) -> Non
     assert volumes.volumes_bytes(node) == 5 * GIB
 
 
-def test_folders_without_a_row_get_one_and_rows_without_a_folder_go(node: Node) -> None:
+def test_folders_without_a_row_get_one_and_rows_without_a_folder_are_missing(node: Node) -> None:
     gone = volume(node, "gone")
     volumes.volumes_found(
-        node, {(folder_name(keeper(Identity.objects.get().did, "a" * 16)), "old"), ("h2", "lost")}
+        node,
+        {(folder_name(keeper(Identity.objects.get().did, "a" * 16)), "old"), ("h2", "lost")},
+        timezone.now(),
     )
     rows = {row.name: row.owner for row in Volume.objects.all()}
     assert rows["lost"] is None and rows["old"] is not None
-    assert not Volume.objects.filter(pk=gone.pk).exists()
+    assert Volume.objects.get(pk=gone.pk).missing_at is not None
+    volumes.volumes_found(node, {(gone.folder, gone.name)}, timezone.now())
+    assert Volume.objects.get(pk=gone.pk).missing_at is None

@@ -1,0 +1,54 @@
+"""The deletion of a volume, on a node of this site or of another one."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.remote.volume.selectors import only_listed
+from deployments.remote.volume.services import COMPARE
+from deployments.volume.selectors import mounted_by
+from node.machine.signals import freed
+from node.models import Volume
+from node.selectors import host_node
+from node.volume.services import volume_delete_ask, volume_gone
+from node.wake import NETWORK, wake
+
+TAKE_AWAY: Final = "workers.tasks.execute.disks"
+SHOWN: Final = 10
+
+
+def volume_delete(row: Volume) -> None:
+    """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
+
+    A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
+    """
+    node = row.node
+    if why := only_listed(node):
+        hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
+        raise Refusal("older_release", why, status=409, hint=hint)
+    if row.missing_at and not node.site:
+        volume_gone(row)
+        return
+    # Each person who used a disputed volume has a row of it.
+    rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
+    users = [] if row.missing_at else [key for keys in mounted_by(rows).values() for key in keys]
+    if users or not all(map(volume_delete_ask, rows)):
+        raise Refusal(
+            "volume_mounted",
+            f"volume {row.name} is mounted by {', '.join(users[:SHOWN]) or 'an allocation that has just begun'}",
+            status=409,
+            hint="first shut down the deployment that mounts it, or that waits to",
+            reasons=tuple(
+                Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
+                for name in users[:SHOWN]
+            ),
+        )
+    if node.site:
+        wake(COMPARE, node.site, queue=NETWORK)
+        freed.send(sender=None, node_id=host_node().pk)
+    elif node.left_at is None:
+        wake(TAKE_AWAY, queue=f"executor.{row.node_id}")
+    else:
+        volume_gone(row)  # its files are on a machine that has left the site

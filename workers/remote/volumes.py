@@ -1,0 +1,53 @@
+"""Asks other sites about the volumes that this site's people have there, and has them delete some."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.utils import timezone
+from pydantic import ValidationError
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.remote.volume import messages
+from deployments.remote.volume.services import volumes_compare
+from node.models import Peer, Volume
+from node.peers.services.sending import ask, of_peer
+from node.volume.services import volume_gone
+
+# A site cannot make this one store more than so many parts of a list.
+PARTS_MAX: Final = 40
+
+
+def deleted_there(peer: Peer, volume: Volume) -> None:
+    """Have a site delete a volume, and then delete its row. Raise Refusal if the site has not done it."""
+    asked = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
+    try:
+        ask(of_peer(peer), messages.DELETE, asked.wire(), timeout_s=NUMBERS.share_ask_timeout_s, rounds=1)
+    except Refusal as refusal:
+        if refusal.code != "not_found":
+            raise
+    volume_gone(volume)
+
+
+def to_delete(peer: Peer) -> list[Volume]:
+    """Return the deleted volumes that a site still has."""
+    return list(Volume.objects.filter(node__site=peer.did, delete_wanted=True).select_related("node"))
+
+
+def compare_with(peer: Peer) -> None:
+    """Ask a site for its list of this site's volumes, and store what it says. Raise Refusal if it does not answer."""
+    asked_at, after = timezone.now(), 0
+    listed: list[messages.StoredVolume] = []
+    for _ in range(PARTS_MAX):
+        answer = ask(
+            of_peer(peer), messages.LIST, {"After": after}, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
+        )
+        try:
+            part = messages.StoredList.model_validate(answer.payload)
+        except ValidationError as fault:
+            raise Refusal("bad_answer", f"its list of volumes cannot be used: {fault}"[:500]) from None
+        listed += part.volumes
+        if not (after := part.next):
+            break
+    volumes_compare(peer.did, listed, asked_at, whole=not after)
