@@ -9,24 +9,32 @@ from pathlib import Path
 import pytest
 
 from tests.integration.test_across import WEB, deploy, ensemble, held, peer_of, plan, shut, where, written
+from tests.integration.test_volumes_across import two_people_stay_apart
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
-EARLIER = "8546801"
+LAST, FIRST = "5627d4a", "8546801"
+
+
+@pytest.fixture(scope="module", params=[LAST, pytest.param(FIRST, marks=pytest.mark.long)])
+def release(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
 
 
 @pytest.fixture(scope="module")
-def bed() -> Iterator[Bed]:
-    source = Path(require("shared"), "released", EARLIER, "source.tar.gz")
+def bed(release: str) -> Iterator[Bed]:
+    source = Path(require("shared"), "released", release, "source.tar.gz")
     with made("--nodes", "2", "--release", f"{source}:1") as running:
         running.sites[0].cli("capability", "--price", "0.02 EUR per core, 1 EUR")
         yield running
 
 
 @pytest.mark.parametrize(("orchestrator", "provider"), [(0, 1), (1, 0)])
-def test_each_runs_what_the_other_places(bed: Bed, tmp_path: Path, orchestrator: int, provider: int) -> None:
+def test_each_runs_what_the_other_places(
+    bed: Bed, release: str, tmp_path: Path, orchestrator: int, provider: int
+) -> None:
     here, there = bed.sites[orchestrator], bed.sites[provider]
     before = held(there)
     talks = WEB["execution"] | {"cmd": ["sh", "-c", "echo it runs; sleep 600"]}
@@ -43,22 +51,27 @@ def test_each_runs_what_the_other_places(bed: Bed, tmp_path: Path, orchestrator:
     assert len(held(there)[1]) == len(before[1]) + 1
     wait_for(lambda: "it runs" in here.cli("logs", key, check=False).stdout, what="its log", timeout_s=60)
     assert here.cli("exec", key, "--", "echo", "a command").stdout == "a command\n"
-    if orchestrator == 0:
+    if orchestrator == 0 and release == FIRST:
         refused = here.cli("cp", f"{key}:/etc/hostname", "-", check=False)
         assert "which cannot show files: 0.2.0 can" in refused.stderr
     shut(here, key)
     wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
 
 
-def test_what_the_earlier_release_does_not_know_never_runs_there(bed: Bed, tmp_path: Path) -> None:
+def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, tmp_path: Path) -> None:
     here, there = bed.sites
     tree = {
         "allocations": {"web": WEB | {"execution": WEB["execution"] | {"pull_policy": "never"}}},
         "nodes": {"one": {"allocations": ["web"], "peer": peer_of(there)}},
     }
     found = plan(here, written(tmp_path, tree))
-    assert not found["placeable"]
-    assert "pull_policy needs release 0.2.0" in json.dumps(found)
+    assert found["placeable"] is (release == LAST)
+    assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == FIRST)
+
+
+def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
+    ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
+    assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
 
 
 def test_an_ended_site_is_served_no_longer(bed: Bed, tmp_path: Path) -> None:

@@ -1,0 +1,53 @@
+"""Volumes on another real site: each person has their own, finds them again, and sees and deletes them from home."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.people import Person
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, BedSite
+
+pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+
+
+def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:
+    """Two people use one name at a provider, and come back without naming it while their own site has room."""
+    ann, ben = (Person.added(here, name, folder) for name in ("ann", "ben"))
+    for person in (ann, ben):
+        assert person.writes("work", there) == (False, [person.name])
+    for person in (ann, ben):
+        assert person.writes("work") == (True, [person.name] * 2)
+        assert {name: row["site"] for name, row in person.volumes().items()} == {"work": there.did}
+    return ann, ben
+
+
+def test_two_people_have_their_own_volumes_at_a_provider(idle: Bed, tmp_path: Path) -> None:
+    here, there, _ = idle.sites
+    ann, ben = two_people_stay_apart(here, there, tmp_path)
+    wait_for(lambda: ann.volumes()["work"]["used_bytes"], what="its size", timeout_s=90)
+    content = f"/volumes/{ann.volumes()['work']['id']}/files/content/"
+    assert ann.get(content, path="/notes").text == "ann\nann\n"
+    assert ben.get(content, path="/notes").status_code == 404
+    # The provider counts both for the site, and learns no name.
+    stored = [row for row in there.read("/volumes/")["items"] if row["name"].startswith("work.")]
+    assert [row["owner"] for row in stored] == [here.did] * 2
+    ann.cli("volume", "delete", "work")
+    assert ann.writes("work", there) == (False, ["ann"])
+    assert ben.writes("work") == (True, ["ben"] * 3)
+
+
+def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_path: Path) -> None:
+    here, there, _ = idle.sites
+    cleo = Person.added(here, "cleo", tmp_path)
+    cleo.writes("diary", there)
+    (folder,) = there.home.glob("work/volumes/*/diary.*")
+    shutil.rmtree(folder)
+    wait_for(lambda: cleo.volumes()["diary"]["missing_at"], what="the loss to be known", timeout_s=120)
+    refused = cleo.deploys("diary")
+    assert refused["status"] == "Failed" and "volume delete diary" in refused["reason"]
+    cleo.cli("volume", "delete", "diary")
+    assert cleo.writes("diary", there) == (False, ["cleo"])

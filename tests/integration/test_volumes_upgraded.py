@@ -1,0 +1,56 @@
+"""A site of release 0.2.0 is upgraded: its volumes at a provider, and those that it has for others, stay reachable."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from dmsweb.testbed.state import loaded
+from tests.support.people import Person
+from tests.support.require import require
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, made
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+
+
+def upgrade(bed: Bed) -> None:
+    new, old = bed.sites
+    bed.cli("kill", old.name)
+    replace(loaded(bed.folder), older=0).save()
+    bed.cli("start", old.name)
+    for site, other in ((new, old), (old, new)):
+        site.cli("peers", "ping", other.did)
+    wait_for(
+        lambda: {site.read("/peers/")["items"][0]["version"] for site in bed.sites}.isdisjoint({"0.2.0"}),
+        what="both to know the releases",
+        timeout_s=120,
+    )
+
+
+def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
+    source = Path(require("shared"), "released", "5627d4a", "source.tar.gz")
+    with made("--nodes", "2", "--release", f"{source}:1") as bed:
+        new, old = bed.sites
+        ann, ben = (Person.added(old, name, tmp_path) for name in ("ann", "ben"))
+        cleo = Person.added(new, "cleo", tmp_path)
+        ann.writes("own", new)
+        ann.writes("both", new)
+        assert ben.writes("both", new)[1] == ["ann", "ben"]
+        cleo.writes("early", old)
+
+        upgrade(bed)
+
+        assert cleo.writes("early") == (True, ["cleo"] * 2)
+        assert cleo.get(f"/volumes/{cleo.volumes()['early']['id']}/files/").status_code == 200
+        assert ann.writes("own") == (True, ["ann"] * 2)
+        assert ben.writes("own", new) == (False, ["ben"])
+        refused = ben.deploys("both")
+        assert refused["status"] == "Failed" and "volume assign both" in refused["reason"]
+        assert ben.get(f"/volumes/{ben.volumes()['both']['id']}/files/").status_code == 403
+        assert ben.cli("volume", "assign", "both", "--to", "ben", check=False).returncode
+        old.cli("volume", "assign", "both", "--to", "ann")
+        assert ann.writes("both") == (True, ["ann", "ben", "ann"])
+        assert ben.writes("both", new) == (False, ["ben"])
