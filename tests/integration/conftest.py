@@ -8,10 +8,11 @@ import pytest
 
 from tests.integration.docker_builds import build
 from tests.integration.docker_rig import machine_image, other, rig
+from tests.integration.vm_rig import guest_files, vm_rig
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-__all__ = ["build", "machine_image", "other", "rig"]
+__all__ = ["build", "guest_files", "machine_image", "other", "rig", "vm_rig"]
 
 
 @pytest.fixture

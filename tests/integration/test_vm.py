@@ -5,77 +5,26 @@ from __future__ import annotations
 import socket
 import subprocess
 import threading
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 from docker import DockerClient
 from docker.models.containers import Container
 
 from deployments.outside import Command
-from tests.integration.docker_rig import Rig, wait_for
-from tests.support import guest
+from tests.integration.docker_rig import wait_for
+from tests.integration.vm_rig import MIB, VmRig
 from tests.support.require import require
 from workers.executors.base import Cause, ExecutionRequest, Mount, State
 from workers.executors.docker.rules.container import container_name
-from workers.executors.vm import VmExecutor
 from workers.probes.kvm import group_of_kvm
 
-MIB = 1 << 20
 KEY = "ssh-ed25519 AAAAC3 somebody"
 KVM_BOOT_S = 30
 # Touches the memory that the guest has left, except what its programs need.
 FILL = """left=$(sed -n 's/^MemAvailable: *\\([0-9]*\\).*/\\1/p' /proc/meminfo); mkdir -p /full
 mount -t tmpfs -o size=100% none /full; dd if=/dev/zero of=/full/a bs=1M count=$((left / 1024 - 12))"""
-
-
-@pytest.fixture(scope="module")
-def files(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with a kernel, an initrd and a disk."""
-    require("qemu")
-    return guest.make(tmp_path_factory.mktemp("guest"))
-
-
-class VmRig(Rig):
-    """A node with both executors that use the engine."""
-
-    def __init__(self, home: Path, files: Path) -> None:
-        super().__init__(home)
-        self.files = files
-        self.vm = VmExecutor(self.node, home, bind_address="127.0.0.1")
-
-    def machine(self, **params: Any) -> ExecutionRequest:
-        """Return a request for the smallest guest."""
-        given = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "expose": [80]} | params
-        mounts = (Mount(self.files, "/files", read_only=True),)
-        request = self.request(mounts=mounts, ram_bytes=300 * MIB, disk_bytes=64 * MIB, type="service")
-        return replace(request, params=given, cpu_centicores=100)
-
-    def inside(self, execution_id: str, *argv: str) -> tuple[str, str, int]:
-        """Run a command through the guest agent; return what it has written, and its exit code."""
-        command = self.vm.open_terminal(execution_id, Command(argv=argv))
-        said = {"stdout": b"", "stderr": b""}
-        while piece := command.read():
-            said[piece[0]] += piece[1]
-        command.close()
-        return said["stdout"].decode(), said["stderr"].decode(), command.wait()
-
-    def ram_bytes(self, execution_id: str) -> int:
-        """Return how much memory the emulator and its guest use."""
-        return self.vm.stats([execution_id])[execution_id].ram_used_bytes
-
-    def log(self, execution_id: str) -> str:
-        """Return what the guest has written to its console."""
-        return b"".join(self.vm.logs(execution_id, stream="both")).decode(errors="replace")
-
-
-@pytest.fixture
-def vm_rig(docker_client: DockerClient, tmp_path: Path, files: Path) -> Iterator[VmRig]:
-    made = VmRig(tmp_path, files)
-    yield made
-    made.clean(docker_client)
 
 
 def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_client: DockerClient) -> None:
@@ -175,14 +124,14 @@ def guest_is_limited(vm_rig: VmRig, container: Container, request: ExecutionRequ
     assert limits["max-file"] and limits["max-size"]
 
 
-def test_images_that_need_other_files_or_more_room_are_refused(vm_rig: VmRig, files: Path) -> None:
+def test_images_that_need_other_files_or_more_room_are_refused(vm_rig: VmRig) -> None:
     create = ["qemu-img", "create", "-q", "-f", "qcow2"]
     for command, said in (
         ([*create, "-b", "/etc/passwd", "-F", "raw", "bad.qcow2"], "needs another file"),
         ([*create, "-o", "data_file=elsewhere.raw", "bad.qcow2", "1M"], "needs another file"),
         ([*create, "bad.qcow2", "100M"], "100 MiB, and resources.disk.size leaves 47 MiB"),
     ):
-        subprocess.run(command, cwd=files, check=True)
+        subprocess.run(command, cwd=vm_rig.files, check=True)
         # The rules are the same for each disk.
         bad = {"image": "/files/bad.qcow2"}
         request = vm_rig.machine(**(bad if "100M" in command else {"disks": [bad | {"size": MIB}]}))
@@ -224,7 +173,7 @@ def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmR
 
 
 @pytest.mark.long
-def test_the_probe_of_kvm_says_whether_a_system_boots(files: Path) -> None:
+def test_the_probe_of_kvm_says_whether_a_system_boots(guest_files: Path) -> None:
     """Some devices open and make guests that get nowhere; there, QEMU waits without a word."""
     require("kvm")
     line = [
@@ -239,7 +188,14 @@ def test_the_probe_of_kvm_says_whether_a_system_boots(files: Path) -> None:
         "-m",
         "256",
     ]
-    line += ["-kernel", str(files / "vmlinuz"), "-initrd", str(files / "initrd"), "-serial", "stdio"]
+    line += [
+        "-kernel",
+        str(guest_files / "vmlinuz"),
+        "-initrd",
+        str(guest_files / "initrd"),
+        "-serial",
+        "stdio",
+    ]
     line += ["-append", "console=ttyS0 panic=-1", "-no-reboot"]
     with subprocess.Popen(line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as emulator:
         timer = threading.Timer(KVM_BOOT_S, emulator.kill)

@@ -26,7 +26,7 @@ def test_a_guest_without_docker(tmp_path: Path) -> None:
     guest.make(files)
     executor = SandboxedVmExecutor("did:key:vm-alone", tmp_path / "home", backend="bwrap")
     found = executor.availability()
-    assert found.available and found.platforms == ["alone"], found
+    assert found.available and "alone" in (found.platforms or ()), found
     bench = Bench(executor, tmp_path / "home", "did:key:vm-alone")
     params = {"kernel_image": "/files/vmlinuz", "initrd": "/files/initrd", "image": "/files/disk.raw"}
     request = bench.request(ram_bytes=300 * MIB, mounts=(Mount(files, "/files", read_only=True),))

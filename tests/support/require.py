@@ -57,6 +57,15 @@ def _program(*names: str, package: str) -> Callable[[], str]:
     return check
 
 
+def _file(path: str, *, package: str) -> Callable[[], str]:
+    def check() -> str:
+        if not Path(path).exists():
+            raise Missing(f"{path} does not exist (Debian: apt-get install {package})")
+        return path
+
+    return check
+
+
 def _docker() -> str:
     import docker
     from docker.errors import DockerException
@@ -197,6 +206,11 @@ CHECKS: dict[str, Callable[[], str]] = {
     "guest_agent": _program("qemu-ga", package="qemu-guest-agent"),
     "dropbear": _program("dropbear", package="dropbear-bin"),
     "syslinux": _program("syslinux", package="syslinux"),
+    "grub_bios": _file("/usr/lib/grub/i386-pc", package="grub-pc-bin"),
+    "grub_uefi": _file("/usr/lib/grub/x86_64-efi", package="grub-efi-amd64-bin"),
+    "ovmf": _file("/usr/share/OVMF", package="ovmf"),
+    "sfdisk": _program("sfdisk", package="fdisk"),
+    "lz4": _program("lz4", package="lz4"),
     "ssh": _program("ssh", package="openssh-client"),
     "root": _root,
     "cgroup": _cgroup,

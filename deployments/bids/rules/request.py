@@ -12,7 +12,7 @@ from deployments.ensemble.document import allocation_document, node_document, re
 from deployments.ensemble.effects import UNMOUNTED, unmounted
 from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
-from deployments.ensemble.members.machine import KVM
+from deployments.ensemble.members.machine import KVM, UEFI
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.model import IMAGE, KEEP, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
 from deployments.rules.confinement import allowances_needed
@@ -62,6 +62,7 @@ LATER_FEATURES: Final = MappingProxyType(
         ),
         "0.2.0",
     )
+    | {UEFI: "0.3.0"}
 )
 
 
@@ -75,7 +76,7 @@ class RequestedNode:
     `allowances`: what the node's owner must have allowed, each with the path that asks for it.
     `unmounted`: types of volumes that no node mounts, each with its path.
     `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
-    `platforms`: platforms of images, and `kvm` for guests that need it, each with its path.
+    `platforms`: platforms of images, and `kvm` and `uefi` for guests that need them, each with its path.
     `later_features`: those of `LATER_FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
 
@@ -270,7 +271,7 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
     if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
         yield PORT_PROTOCOLS
     for item in allocations:
-        yield from {PULL_POLICY, REGISTRY_LOGIN} & item.execution.params.keys()
+        yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI} & item.execution.params.keys()
         if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
             yield CONTAINER_OPTIONS
         if bundles_of(item.execution.params):
@@ -327,9 +328,10 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
             if item.execution.params.get(PLATFORM)
         )
         + tuple(
-            (KVM, f"allocations.{key}.execution.{KVM}")
+            (need, f"allocations.{key}.execution.{need}")
             for key, item in allocations.items()
-            if item.executor == "vm" and item.execution.params.get(KVM)
+            for need in (KVM, UEFI)
+            if item.executor == "vm" and item.execution.params.get(need)
         ),
         later_features=frozenset(_later_features(spec, allocations.values())),
     )

@@ -15,7 +15,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode, needed, needed_by_node
 from deployments.bids.services.preferences import OwnerPreferences
 from deployments.ensemble.effects import UNMOUNTED
-from deployments.ensemble.members.machine import ALONE, KVM
+from deployments.ensemble.members.machine import ALONE, KVM, UEFI
 from deployments.ensemble.members.surroundings import architecture_of
 from deployments.ensemble.model import Ensemble
 from deployments.queue.rules.demand import Demand
@@ -157,7 +157,7 @@ def _refusals(
 
 
 def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
-    """Yield a reason for each platform whose images the kernel of this node cannot run, and for a lack of KVM."""
+    """Yield a reason for each platform whose images the kernel of this node cannot run, and for what guests lack."""
     known = node.executors.get("docker", {}).get("platforms")
     guests = node.executors.get("vm", {})
     ports = asked.static_ports or asked.dynamic_ports
@@ -179,6 +179,9 @@ def _platforms(node: Node, asked: RequestedNode) -> Iterator[Reason]:
                 available="an emulated processor",
                 hint="leave `kvm` out, or deploy to a node whose page says that it has KVM",
             )
+        if platform == UEFI and guests.get("available") and UEFI not in (guests.get("platforms") or ()):
+            hint = "install it there (Debian, Ubuntu: apt install ovmf), and restart the node"
+            yield Reason(UEFI, "this machine has no UEFI firmware for virtual machines", path, hint=hint)
     for platform, path in asked.platforms if known else ():
         if (architecture := architecture_of(platform)) and architecture not in known:
             yield Reason(

@@ -40,6 +40,8 @@ FULL_NAME: Final = re.compile(rf"(?:[\w@+][\w.@+:-]{{0,159}}/)?{NAME.pattern}")
 KERNEL_ARGS = "kernel_args"
 # Ask for a node that runs guests on its own processor.
 KVM: Final = "kvm"
+# Ask for UEFI, and for a node that has this firmware.
+UEFI: Final = "uefi"
 # A node without Docker says this about its guests.
 ALONE: Final = "alone"
 MESSAGE: Final = "mmds_message"
@@ -54,6 +56,7 @@ MEMBERS: fragments.Schema = {
     CHECKSUM: fragments.text("vm: that of an `image` with a web address, sha256:.. or sha512:.."),
     DISKS: fragments.items(fragments.members(DISK, "a disk", "size"), "vm: further disks"),
     KVM: {"type": "boolean", "description": "vm: only on nodes that do not emulate the processor"},
+    UEFI: {"type": "boolean", "description": "vm: boot with UEFI, even if the disk has a loader for a BIOS"},
     "ssh_keys": fragments.items(fragments.TEXT, "vm: public keys with which its first user can log in"),
     "user_data": fragments.text("vm: what cloud-init does at the first boot"),
     EXPOSE: EXPOSED,
@@ -82,8 +85,7 @@ def read_machine(execution: Fields) -> dict[str, Any]:
     for key in (KERNEL_ARGS, "user_data", MESSAGE):
         if text := execution.text(key, may_be_empty=True):
             params[key] = text
-    if execution.boolean(KVM):
-        params[KVM] = True
+    params |= {key: True for key in (KVM, UEFI) if execution.boolean(key)}
     if keys := execution.texts("ssh_keys", single='write `ssh_keys: ["ssh-ed25519 .."]`'):
         params["ssh_keys"] = list(keys)
     if disks := list(_disks(execution, files)):

@@ -11,6 +11,7 @@ def emulator() -> Check:
     """Say whether QEMU is installed, and whether guests run on the processor itself."""
     # Imported here because the other checks need no executor.
     from workers.executors.docker.engine import missing
+    from workers.executors.vm.firmware import uefi
     from workers.executors.vm.image import lacking, version
     from workers.probes.kvm import group_of_kvm
 
@@ -20,4 +21,5 @@ def emulator() -> Check:
     way = "an emulated processor" if group_of_kvm() is None or missing() else "KVM"
     if missing():
         way += ", and no network because Docker is missing"
-    return Check("vm", True, f"QEMU {version()} with {way}")
+    firmware = "BIOS and UEFI" if uefi() else "BIOS only (for UEFI: apt install ovmf)"
+    return Check("vm", True, f"QEMU {version()} with {way}; {firmware}")

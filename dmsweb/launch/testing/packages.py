@@ -31,8 +31,13 @@ WANTED = {
     "qemu-ga": ("qemu-guest-agent",),
     # The kernel of the guests that tests start.
     "/boot/vmlinuz-*": ("linux-image-cloud-amd64",),
-    # Their boot loader and SSH, and who logs in.
+    # Their boot loaders, firmware and SSH, and who logs in.
     "syslinux": ("syslinux",),
+    "/usr/lib/grub/i386-pc/boot.img": ("grub-pc-bin",),
+    "/usr/lib/grub/x86_64-efi/linux.mod": ("grub-efi-amd64-bin",),
+    "/usr/share/OVMF/OVMF_CODE_4M.fd": ("ovmf",),
+    "sfdisk": ("fdisk",),
+    "lz4": ("lz4",),
     "dropbear": ("dropbear-bin",),
     "ssh": ("openssh-client",),
     # Long tests make a Debian of their own with it.

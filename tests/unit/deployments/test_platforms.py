@@ -70,6 +70,20 @@ def test_a_guest_can_demand_kvm(works: bool) -> None:
 
 
 @pytest.mark.django_db
+@pytest.mark.parametrize("there", [True, False])
+def test_a_guest_can_demand_uefi(there: bool) -> None:
+    node = world.make_node()
+    node.executors = {"vm": {"available": True, "platforms": ["uefi"] if there else []}}
+    Node.objects.filter(pk=node.pk).update(executors=node.executors)
+    execution = {"type": "vm", "image": "/a/disk", "uefi": True}
+    ensemble = world.ensemble({"a": world.allocation(executor="vm", execution=execution)})
+    asked = Requested.of(parse_document(ensemble).required())
+    assert "uefi" in asked.nodes[0].later_features  # sites of release 0.2 would boot it with a BIOS
+    (reasons,) = offers(node, asked, None, owner=world.make_owner()).values()
+    assert ["apt install ovmf" in reason["hint"] for reason in reasons] == ([] if there else [True])
+
+
+@pytest.mark.django_db
 def test_a_guest_without_docker_has_no_ports() -> None:
     node = world.make_node()
     node.executors = {"vm": {"available": True, "platforms": ["alone"]}}

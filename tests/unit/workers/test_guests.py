@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import platform
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tests.unit.workers.test_docker_spec import request
 from workers.executors.base import ExecutorError
 from workers.executors.vm.agent import Agent, AgentCommand
+from workers.executors.vm.firmware import Uefi, found_in
 from workers.executors.vm.guest import qemu
 from workers.probes.kvm import group_of_kvm
 
@@ -31,6 +33,28 @@ def test_the_options_of_the_emulator() -> None:
     assert len(drives) == 3 and all("format=" in drive for drive in drives)
     accelerators = [word for word in qemu(asked, kvm=True, seeded=False) if word.startswith(("kvm", "tcg"))]
     assert accelerators[0] == "kvm"
+
+
+def test_the_uefi_firmware_is_the_first_whole_one_without_secure_boot(tmp_path: Path) -> None:
+    assert found_in([tmp_path, tmp_path / "none"]) is None
+    (tmp_path / "10-damaged.json").write_text("[")
+    for name, features in (
+        ("20-secure", ["secure-boot"]),
+        ("30-gone", []),
+        ("40-plain", []),
+        ("50-later", []),
+    ):
+        file = {"filename": str(tmp_path / name), "format": "raw"}
+        document = {
+            "interface-types": ["uefi"],
+            "mapping": {"executable": file, "nvram-template": file},
+            "targets": [{"architecture": platform.machine(), "machines": ["pc-q35-*"]}],
+            "features": features,
+        }
+        (tmp_path / f"{name}.json").write_text(json.dumps(document))
+        (tmp_path / name).touch()
+    (tmp_path / "30-gone").unlink()
+    assert found_in([tmp_path]) == Uefi(tmp_path / "40-plain", tmp_path / "40-plain", "raw")
 
 
 @pytest.mark.parametrize(

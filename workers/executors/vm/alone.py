@@ -12,14 +12,15 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS, Numbers
-from deployments.ensemble.members.machine import ALONE
+from deployments.ensemble.members.machine import ALONE, UEFI
 from deployments.outside import Command, Terminal
 from workers.executors.base import Availability, Cause, Execution, ExecutionRequest, ExecutorError
 from workers.executors.process import ProcessExecutor
 from workers.executors.process.state import node_hash
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
-from workers.executors.vm.guest import disks_of, qemu, seed_of
+from workers.executors.vm.firmware import uefi
+from workers.executors.vm.guest import disks_of, firmware_of, qemu, seed_of
 
 # The only folder of a sandbox that counts as its disk.
 WORK: Final = "/work"
@@ -53,7 +54,8 @@ class SandboxedVmExecutor(ProcessExecutor):
         version = (
             f"QEMU {image.version()} on an emulated processor, without a network because Docker is missing"
         )
-        return replace(found, version=version, platforms=[ALONE]) if found.available else found
+        platforms = [ALONE, UEFI] if uefi() else [ALONE]
+        return replace(found, version=version, platforms=platforms) if found.available else found
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""
@@ -67,7 +69,8 @@ class SandboxedVmExecutor(ProcessExecutor):
             "--",
             *qemu(request, kvm=False, seeded=bool(seed), folder=WORK),
         ]
-        return super().start(replace(request, params={"cmd": line, "environment": {"GUEST": WORK, **seed}}))
+        environment = {"GUEST": WORK} | seed | firmware_of(request)
+        return super().start(replace(request, params={"cmd": line, "environment": environment}))
 
     def open_terminal(self, execution_id: str, command: Command) -> Terminal:
         """Run a command through the guest agent."""

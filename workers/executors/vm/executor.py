@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.machine import KVM
+from deployments.ensemble.members.machine import KVM, UEFI
 from deployments.outside import Command, Terminal
 from workers.executors.base import (
     Availability,
@@ -22,6 +22,7 @@ from workers.executors.docker.network import locked
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
 from workers.executors.vm.console import Console
+from workers.executors.vm.firmware import uefi
 from workers.executors.vm.guest import in_container
 from workers.probes.kvm import group_of_kvm
 
@@ -42,7 +43,8 @@ class VmExecutor(DockerExecutor):
             return replace(found, detail=f"virtual machines run in containers: {found.detail}")
         kvm = self._kvm_group is not None
         way = "with KVM" if kvm else "on an emulated processor"
-        return replace(found, version=f"QEMU {image.version()} {way}", platforms=[KVM] if kvm else [])
+        platforms = [name for name, there in ((KVM, kvm), (UEFI, uefi())) if there]
+        return replace(found, version=f"QEMU {image.version()} {way}", platforms=platforms)
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""

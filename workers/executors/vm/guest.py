@@ -13,9 +13,10 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
 
-from deployments.ensemble.members.machine import DISKS, MESSAGE, RAM_OVERHEAD_BYTES, first_disk_bytes
+from deployments.ensemble.members.machine import DISKS, MESSAGE, RAM_OVERHEAD_BYTES, UEFI, first_disk_bytes
 from node.allowance.rules import for_device
 from workers.executors.base import ExecutionRequest
+from workers.executors.vm.firmware import uefi
 from workers.executors.vm.image import FOLDER, REFERENCE, START, emulator
 
 MIB: Final = 1 << 20
@@ -24,6 +25,11 @@ NOBODY: Final = "65534:65534"
 SANDBOX: Final = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 KERNEL_ARGS: Final = "console=ttyS0"
 KVM: Final = "/dev/kvm"
+# Nobody sees this screen, but GRUB hangs without one. Its fixed place leaves the other devices theirs, after which
+# guests name their network interfaces.
+VIDEO: Final = "VGA,vgamem_mb=4,addr=0x1e"
+# Usual arguments of kernels under Firecracker, which has no PCI bus, and which ends when its guest reboots.
+NO_PCI, ENDS_BY_REBOOT = "pci=off", "reboot=k"
 
 
 def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> ExecutionRequest:
@@ -33,6 +39,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     """
     disks = list(disks_of(request))
     seed = dict(seed_of(request))
+    environment = seed | firmware_of(request)
     kept = any(mount.destination == FOLDER for mount in request.mounts)
     command = [
         START,
@@ -43,7 +50,10 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     options: dict[str, Any] = {
         "image": REFERENCE,
         "entrypoint": command,
-        "environment": [*(f"{name}={text}" for name, text in seed.items()), *(["KEPT=1"] if kept else [])],
+        "environment": [
+            *(f"{name}={text}" for name, text in environment.items()),
+            *(["KEPT=1"] if kept else []),
+        ],
         "user": NOBODY,
         "read_only": True,
         "cap_drop": ["ALL"],
@@ -89,10 +99,22 @@ def qemu(request: ExecutionRequest, *, kvm: bool, seeded: bool, folder: str = FO
         line += ["-drive", f"if=virtio,readonly=on,format=vvfat,file=fat:{folder}/seed,label=CIDATA"]
     if params.get("kernel_image"):
         line += ["-kernel", str(params["kernel_image"])]
-        line += ["-append", str(params.get("kernel_args") or KERNEL_ARGS)]
+        words = str(params.get("kernel_args") or KERNEL_ARGS).split(" ")
+        line += ["-append", " ".join(word for word in words if word != NO_PCI)]
+        if ENDS_BY_REBOOT in words:
+            line.append("-no-reboot")
         if params.get("initrd"):
             line += ["-initrd", str(params["initrd"])]
+    else:
+        line += ["-device", VIDEO]
     return line
+
+
+def firmware_of(request: ExecutionRequest) -> dict[str, str]:
+    """Return the variables by which `start-guest` chooses the firmware. A kernel needs none of the disk's."""
+    params, found = request.params, uefi()
+    wanted = "uefi" if params.get(UEFI) else "bios" if params.get("kernel_image") else "auto"
+    return {"FIRMWARE": wanted} | (found.environment if found else {})
 
 
 def _forwards(request: ExecutionRequest) -> Iterator[str]:

@@ -14,18 +14,23 @@ from docker.errors import DockerException
 
 from workers.executors.docker.images.base import brought, demand_same_machine
 from workers.executors.docker.images.base_files import Layer, busybox_layer, libraries
+from workers.executors.vm.firmware import uefi
 
 REFERENCE: Final = "dms.local/vm:1"
 START: Final = "/bin/start-guest"
 ASK: Final = "/bin/ask-agent"
 # The only folder in which QEMU can write. The engine makes it for each container, and removes it with it.
 FOLDER: Final = "/guest"
-# The firmware, and the programs with which it starts a kernel.
-ROMS: Final = ("bios-256k.bin", "kvmvapic.bin", "linuxboot.bin", "linuxboot_dma.bin")
+# The BIOS, that of the video device, and the programs that start a kernel: a bzImage, an ELF file, a Multiboot one.
+ROMS: Final = (
+    *("bios-256k.bin", "kvmvapic.bin", "vgabios-stdvga.bin"),
+    *("linuxboot.bin", "linuxboot_dma.bin", "pvh.bin", "multiboot.bin", "multiboot_dma.bin"),
+)
 MODULES: Final = ("usr/lib/*/qemu", "usr/lib/qemu", "usr/lib64/qemu")
 START_GUEST = r"""#!/bin/sh
 # start-guest [DISK IMAGE BYTES].. -- QEMU [ARGUMENT..]: makes the guest's disks and starts QEMU. SIGTERM presses its
-# power button. KEPT=1: the folder is a volume, whose disks outlive this container and the images.
+# power button. KEPT=1: the folder is a volume, whose disks outlive this container and the images. FIRMWARE: bios, uefi,
+# or auto for the one that the first disk needs. UEFI_CODE, UEFI_VARS, UEFI_FORMAT: the machine's UEFI firmware.
 fail() { echo "dms: $*" >&2; exit 126; }
 make_disk() {
   disk=$1 image=$2 bytes=$3
@@ -53,12 +58,42 @@ make_disk() {
     qemu-img create -q -f qcow2 -b "$image" -F $format $disk "$bytes"
   fi || fail "its disk cannot be made"
 }
+bytes() { od -An -v -tx1 "$@" sectors | tr -d ' \n'; }
+# A disk that a BIOS can boot has a program in its first sector. Some tools write one there that only starts the active
+# partition of the older kind of table, which a GPT does not have: those of parted and of Windows.
+bios_boots() {
+  bytes -N 440 | grep -q '[1-9a-f]' || return 1
+  [ "$(bytes -j 512 -N 8)" = 4546492050415254 ] || return 0
+  case $(bytes -N 8) in fab800108ed0bc00 | 33c08ed0bc007c8e) return 1 ;; esac
+}
+has_efi_partition() {
+  for entry in 450 466 482 498; do [ "$(bytes -j $entry -N 1)" = ef ] && return 0; done
+  bytes -j 1024 | grep -q 28732ac11ff8d211ba4b00a0c93ec93b
+}
+choose_firmware() {
+  qemu-img dd -f qcow2 -O raw bs=512 count=34 if=disk.qcow2 of=sectors || fail "its disk cannot be read"
+  if bios_boots; then FIRMWARE=bios
+  elif has_efi_partition; then FIRMWARE=uefi
+  else echo "dms: the disk has no boot loader, so nothing boots: a bare file system needs kernel_image"
+  fi
+  rm sectors
+}
 cd "${GUEST:-/guest}" || exit 1
 while [ "$1" != -- ]; do
   [ -e "$1" ] || make_disk "$1" "$2" "$3"
   shift 3
 done
 shift
+[ "$FIRMWARE" = auto ] && choose_firmware
+if [ "$FIRMWARE" = uefi ]; then
+  [ -r "$UEFI_CODE" ] || fail "the image needs UEFI, and this node has no such firmware:" \
+    "install it there (Debian, Ubuntu: apt install ovmf), and restart the node"
+  # The variables hold the guest's boot entries. They fit only a firmware of the same size.
+  variables=uefi-$(wc -c < "$UEFI_VARS" | tr -d ' ').$UEFI_FORMAT
+  [ -e $variables ] || { cat "$UEFI_VARS" > new.vars && mv new.vars $variables; } || fail "its disk is full"
+  set -- "$@" -drive "if=pflash,format=$UEFI_FORMAT,readonly=on,file=$UEFI_CODE" \
+    -drive "if=pflash,format=$UEFI_FORMAT,file=$variables"
+fi
 rm -rf seed monitor.* agent.*
 if [ -n "$META_DATA" ]; then
   mkdir seed
@@ -141,6 +176,9 @@ def _layer() -> Layer:
         for folder in folders:
             if (folder / name).exists():
                 layer.copy(folder / name)
+    if firmware := uefi():
+        layer.copy(firmware.code)
+        layer.copy(firmware.variables)
     layer.add(START.lstrip("/"), START_GUEST.encode(), 0o755)
     layer.add(ASK.lstrip("/"), ASK_AGENT.encode(), 0o755)
     layer.folder(FOLDER.lstrip("/"), 0o1777)

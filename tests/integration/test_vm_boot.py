@@ -1,0 +1,94 @@
+"""The ways in which a guest boots under real QEMU, and what a node says about a disk that it cannot boot."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from tests.integration.docker_rig import wait_for
+from tests.integration.vm_rig import MIB, VmRig
+from tests.support import boot_disks
+from tests.support.boot_disks import EFI_SYSTEM, LINUX
+from tests.support.require import require
+from workers.executors.base import Cause, State
+from workers.executors.vm import guest
+
+BOOT_S = 150
+OF_PARTED = bytes.fromhex("fab800108ed0bc00b0")
+OF_GRUB = bytes.fromhex("eb6390")
+pytestmark = pytest.mark.timeout(BOOT_S + 60)
+
+
+def started(vm_rig: VmRig, **params: Any) -> str:
+    request = replace(vm_rig.machine(), params=params, ram_bytes=420 * MIB)
+    return vm_rig.vm.start(request).execution_id
+
+
+def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
+    wait_for(lambda: vm_rig.vm.inspect(name).state is State.EXITED or text in vm_rig.log(name), text, BOOT_S)
+    assert text in vm_rig.log(name)
+
+
+@pytest.mark.long
+def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
+    disk = boot_disks.with_grub(vm_rig.files, uefi=False)
+    name = started(vm_rig, image=f"/files/{disk.name}")
+    until_it_says(vm_rig, name, "guest is up")
+    # A kept disk names its network interface after this place.
+    assert "0000:00:04.0" in vm_rig.inside(name, "readlink", "-f", "/sys/class/net/eth0")[0]
+
+
+@pytest.mark.long
+def test_a_disk_boots_that_has_only_an_efi_partition(vm_rig: VmRig) -> None:
+    require("ovmf")
+    disk = boot_disks.with_grub(vm_rig.files, uefi=True)
+    name = started(vm_rig, image=f"/files/{disk.name}")
+    until_it_says(vm_rig, name, "guest is up")
+    assert vm_rig.inside(name, "test", "-d", "/sys/firmware/efi")[2] == 0
+
+
+def test_an_elf_kernel_with_the_arguments_of_firecracker_finds_its_disk_and_ends_by_a_reboot(
+    vm_rig: VmRig,
+) -> None:
+    name = started(
+        vm_rig,
+        kernel_image=f"/files/{boot_disks.uncompressed(vm_rig.files).name}",
+        kernel_args="console=ttyS0 reboot=k panic=1 pci=off",
+        initrd="/files/initrd",
+        image="/files/disk.raw",
+    )
+    until_it_says(vm_rig, name, "guest is up")
+    assert "disk: a small disk" in vm_rig.log(name)
+    vm_rig.inside(name, "sh", "-c", "(sleep 1; reboot -f) > /dev/null 2>&1 &")
+    assert wait_for(lambda: vm_rig.vm.inspect(name).cause, "the end") is Cause.COMPLETED
+
+
+@pytest.mark.parametrize(
+    ("table", "code", "params"),
+    [("gpt", b"", {}), ("dos", b"", {}), ("gpt", OF_PARTED, {}), ("gpt", OF_GRUB, {"uefi": True})],
+    ids=["GPT", "the older table", "a program that boots nothing", "on demand"],
+)
+def test_a_node_without_uefi_names_the_package(
+    vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch, table: str, code: bytes, params: dict[str, bool]
+) -> None:
+    monkeypatch.setattr(guest, "uefi", lambda: None)
+    boot_disks.partitioned(vm_rig.files / "empty.raw", table, EFI_SYSTEM, code=code)
+    name = started(vm_rig, image="/files/empty.raw", **params)
+    assert wait_for(lambda: vm_rig.vm.inspect(name).cause, "the refusal") is Cause.START_FAILED
+    detail = vm_rig.vm.inspect(name).detail
+    assert "needs UEFI" in detail and "apt install ovmf" in detail
+
+
+def test_a_disk_for_both_firmwares_needs_no_uefi(vm_rig: VmRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(guest, "uefi", lambda: None)
+    # mov dx, 0x3f8; mov al, "B"; out dx, al; mov al, "\n"; out dx, al; again: hlt; jmp again
+    code = bytes.fromhex("baf803b042eeb00aeef4ebfd")
+    boot_disks.partitioned(vm_rig.files / "both.raw", "gpt", EFI_SYSTEM, code=code)
+    until_it_says(vm_rig, started(vm_rig, image="/files/both.raw"), "B\n")
+
+
+def test_the_log_says_that_a_disk_has_no_boot_loader(vm_rig: VmRig) -> None:
+    boot_disks.partitioned(vm_rig.files / "bare.raw", "gpt", LINUX)
+    until_it_says(vm_rig, started(vm_rig, image="/files/bare.raw"), "the disk has no boot loader")
