@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from deployments.ensemble import manifest
+from deployments.ensemble.text.placeholders import without_placeholders
 
 NODE: Final = "here"
 STARTED_BY: Final = "started_by"
@@ -37,6 +38,7 @@ def tree(
     ports: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
     """Return the ensemble, without members of `execution` that have no value."""
+    given = without_placeholders({key: value for key, value in execution.items() if value})
     here: dict[str, Any] = {"allocations": [name]}
     if ports:
         here["ports"] = [{"allocation": name, **port} for port in ports]
@@ -47,7 +49,7 @@ def tree(
                 "type": kind,
                 "executor": executor,
                 "resources": dict(resources),
-                "execution": {"type": executor} | {key: value for key, value in execution.items() if value},
+                "execution": {"type": executor} | given,
             }
         },
         "nodes": {NODE: here},

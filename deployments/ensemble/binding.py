@@ -45,6 +45,17 @@ def is_loopback(address: str) -> bool:
     return bool(address) and ip_address(address).is_loopback
 
 
-def overlaps(one: str, other: str) -> bool:
-    """Return whether two listeners on the same port, one on each address, would conflict."""
-    return one == other or not one or not other
+class Listeners:
+    """The public ports of one machine so far, each with the number of the first entry that has it."""
+
+    def __init__(self) -> None:
+        self._first: dict[tuple[int, str], dict[str, int]] = {}
+
+    def add(self, port: int, protocol: str, address: str, entry: int) -> int:
+        """Return the earlier entry that a listener conflicts with. Without one, add it and return `entry`."""
+        if not port:
+            return entry
+        addresses = self._first.setdefault((port, protocol), {})
+        if addresses and (not address or "" in addresses):
+            return next(iter(addresses.values()))
+        return addresses.setdefault(address, entry)

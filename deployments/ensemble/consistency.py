@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from deployments.ensemble.binding import overlaps
+from deployments.ensemble.binding import Listeners
 from deployments.ensemble.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
 from deployments.ensemble.model import Ensemble, NodeSpec
-from deployments.ensemble.problems import Mark, Report, join, suggest
+from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
 
 
@@ -79,7 +79,9 @@ def _node_of_each(ensemble: Ensemble, report: Report, places: Places) -> dict[st
             path = join(join(join("nodes", node_name), "allocations"), index)
             mark = places.mark("nodes", node_name, "allocations", index)
             if name not in ensemble.allocations:
-                report.error(path, mark, f"no allocation {name[:60]!r}", suggest(name, ensemble.allocations))
+                report.error(
+                    path, mark, f"no allocation {name[:60]!r}", report.suggest(name, ensemble.allocations)
+                )
             elif name in node_of:
                 report.error(
                     path,
@@ -101,15 +103,15 @@ def _node_of_each(ensemble: Ensemble, report: Report, places: Places) -> dict[st
 
 
 def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places: Places) -> None:
-    taken: dict[tuple[int, str], list[tuple[str, int]]] = {}
+    listeners, here = Listeners(), set(node.allocations)
     for index, port in enumerate(node.ports):
         path = join(join(join("nodes", name), "ports"), index)
         mark = places.mark("nodes", name, "ports", index)
         spec = ensemble.allocations.get(port.allocation)
         if port.allocation and spec is None:
-            hint = suggest(port.allocation, node.allocations)
+            hint = report.suggest(port.allocation, node.allocations)
             report.error(join(path, "allocation"), mark, f"no allocation {port.allocation[:60]!r}", hint)
-        elif port.allocation and port.allocation not in node.allocations:
+        elif port.allocation and port.allocation not in here:
             report.error(
                 join(path, "allocation"),
                 mark,
@@ -130,10 +132,8 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
                 f"allocation {port.allocation} has no network of its own, and so no port",
                 f"write `allocation: {spec.network_of}`" if spec.network_of else "leave the port out",
             )
-        before = taken.setdefault((port.public, port.protocol), [])
-        first = next((place for address, place in before if overlaps(address, port.address)), index)
-        before.append((port.address, index))
-        if port.public and first != index:
+        first = listeners.add(port.public, port.protocol, port.address, index)
+        if first != index:
             report.error(
                 join(path, "public"),
                 mark,
@@ -177,6 +177,7 @@ def _networks(ensemble: Ensemble, report: Report, places: Places) -> None:
 
 def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:
     """Report what a virtual machine cannot have, and an http check of a port that nobody reaches."""
+    published = {(port.allocation, port.private) for node in ensemble.nodes.values() for port in node.ports}
     for name, spec in ensemble.allocations.items():
         if spec.executor != "vm":
             continue
@@ -198,8 +199,6 @@ def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:
             error("resources", "a virtual machine gets no GPU", "leave `gpus` out, or use executor docker")
         if spec.provision:
             error("provision", "no script runs in a virtual machine before it starts", "write `user_data`")
-        node = ensemble.node_of(name)
-        published = {port.private for port in node.ports if port.allocation == name} if node else set()
         if spec.healthcheck is None or spec.healthcheck.type != "http":
             continue
         try:
@@ -207,7 +206,7 @@ def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:
             port = http_endpoint(*asked, own_names(name, spec.dns_name)).port
         except EndpointFault:
             continue  # reported already
-        if port not in published | set(spec.execution.params.get("expose") or ()):
+        if (name, port) not in published and port not in (params.get("expose") or ()):
             error("healthcheck", f"port {port} of {name} is closed", f"write `expose: [{port}]`")
 
 
@@ -234,7 +233,7 @@ def _dependencies(ensemble: Ensemble, node_of: dict[str, str], report: Report, p
                 report.error(path, mark, f"allocation {name} depends on itself", "remove the line")
             elif other not in ensemble.allocations:
                 report.error(
-                    path, mark, f"no allocation {other[:60]!r}", suggest(other, ensemble.allocations)
+                    path, mark, f"no allocation {other[:60]!r}", report.suggest(other, ensemble.allocations)
                 )
             elif name in node_of and other in node_of and node_of[name] != node_of[other]:
                 report.error(

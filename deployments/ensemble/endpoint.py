@@ -51,7 +51,9 @@ def http_endpoint(text: str, port: int, names: Collection[str]) -> Endpoint:
     """Return the endpoint of an http check. `port` 0 means the URL's own port, else 80. Raise EndpointFault."""
     path = "a path such as /health, with `port` beside it, or http://localhost:8080/health"
     if len(text) > MAX_ENDPOINT or not _TARGET.fullmatch(text):
-        raise EndpointFault("must be printable ASCII without blanks", path)
+        raise EndpointFault(
+            f"must be printable ASCII without blanks, at most {MAX_ENDPOINT} characters", path
+        )
     if text.startswith("/") and not text.startswith("//"):
         return Endpoint(port or HTTP_PORT, text.partition("#")[0] or "/")
     try:

@@ -113,7 +113,8 @@ def parse_document(document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS
         report.error("", Mark(), f"not a V1 document: {fault}", "give the V1 JSON of an ensemble")
         return Parsed(None, tuple(report.errors))
     if root.depth > numbers.ensemble_max_depth or root.units > numbers.ensemble_max_nodes:
-        report.error("", Mark(), "the document is too deep or too large", "split the ensemble")
+        most = f"{numbers.ensemble_max_depth} levels or {numbers.ensemble_max_nodes} values"
+        report.error("", Mark(), f"the document has more than {most}", "split the ensemble")
         return Parsed(None, tuple(report.errors))
     return _parsed(root, report, numbers)
 

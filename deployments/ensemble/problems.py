@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import NamedTuple
 
 MAX_PROBLEMS = 200  # nobody reads more of them
+# Comparing a misspelt word with a known one is slow. After so many in one document, hints suggest nothing.
+COMPARISONS_MAX = 5_000
 _BARE_KEY = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
@@ -63,6 +65,14 @@ class Report:
 
     errors: list[Problem] = field(default_factory=list)
     warnings: list[Problem] = field(default_factory=list)
+    compared: int = 0
+
+    def suggest(self, word: str, known: Collection[str]) -> str:
+        """Return the hint for a word that is not `known`, or none if the document has had many."""
+        if self.compared > COMPARISONS_MAX:
+            return ""
+        self.compared += len(known)
+        return suggest(word, known)
 
     def error(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
         """Add an error; the ensemble is then refused."""

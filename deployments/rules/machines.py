@@ -1,4 +1,4 @@
-"""What people must know about ensemble nodes: each needs one machine, and names do not reach other machines."""
+"""Warnings and reasons about ensemble nodes: each needs one machine, and names do not reach other machines."""
 
 from __future__ import annotations
 

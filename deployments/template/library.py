@@ -48,5 +48,5 @@ def read_template(form: Path) -> Template:
         if not isinstance(fields, dict):
             raise Refusal("invalid_template", f"{name}: the form is no JSON object")
         return template(name, text.read_text(encoding="utf-8"), fields)
-    except (OSError, ValueError) as fault:
+    except (OSError, ValueError, RecursionError) as fault:
         raise Refusal("invalid_template", f"{name}: {fault}") from fault

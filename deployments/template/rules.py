@@ -16,11 +16,12 @@ from enum import StrEnum
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.limits import shell_words
+from deployments.ensemble.text.placeholders import escape, held, unescape
 from deployments.files.rules.entries import is_digest
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
 UNSEEN: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
-LINE_MAX: Final = 20_000
 RESOURCES: Final = "resources"
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
@@ -97,18 +98,19 @@ def _field(where: str, name: str, given: Mapping[str, Any]) -> Field:
     try:
         kind = Kind(str(given.get("type") or Kind.TEXT))
         limits = {key: float(given[key]) for key in ("min", "max", "step") if given.get(key) is not None}
-    except ValueError as fault:
+        options = tuple(map(str, given.get("options") or ()))
+    except (ValueError, TypeError, OverflowError) as fault:
         raise Refusal("invalid_template", f"{where}: {fault}", hint=f"types: {', '.join(Kind)}") from fault
     default = given.get("default")
     return Field(
         name=name,
         label=str(given.get("label") or name),
         kind=kind,
-        default="" if default is None else str(default),
+        default="" if default is None else unescape(str(default)),
         description=str(given.get("description") or ""),
         category=str(given.get("category") or ""),
         required=bool(given.get("required")),
-        options=tuple(map(str, given.get("options") or ())),
+        options=options,
         **limits,
     )
 
@@ -174,11 +176,20 @@ def read(template: Template, text: str) -> dict[str, str] | None:
 
 def _matched(line: str, given: str) -> tuple[str, ...] | None:
     """Return what stands in a line in the place of each mark."""
-    if len(given) > LINE_MAX:
+    first, *others = MARK.split(line)[::2]
+    if not others:
+        return () if given == first else None
+    *between, last = others
+    if not (given.startswith(first) and given[len(first) :].endswith(last)):
         return None
-    parts = [re.escape(part) for part in MARK.split(line)[::2]]
-    found = re.fullmatch("(.*?)".join(parts), given)
-    return found and found.groups()
+    # A pattern with a group for each mark would try every way to cut a line that does not fit.
+    rest, found = given[len(first) : len(given) - len(last)], []
+    for part in between:
+        if (end := rest.find(part)) < 0:
+            return None
+        found.append(rest[:end])
+        rest = rest[end + len(part) :]
+    return (*found, rest)
 
 
 def _in_place(line: str, mark: re.Match[str], written: str) -> str:
@@ -208,7 +219,7 @@ def _written(one: Field, value: str) -> str:
         return json.dumps([{}] * int(count)) if count else ""
     if one.kind is Kind.COMMAND:
         try:
-            return _json(shlex.split(value))
+            return _json(shell_words(value))
         except ValueError as fault:
             raise _wrong(one, value, f"words as in a shell ({fault})") from fault
     if one.kind is Kind.VARIABLES:
@@ -226,9 +237,10 @@ def _read(one: Field, written: str) -> str | None:
     """Return the value of a field from its place in an ensemble; None if it is no such value."""
     if one.kind is Kind.NUMBER:
         return written
+    written = unescape(written)
     try:
         found = json.loads(written)
-    except ValueError:
+    except (ValueError, RecursionError):
         # It stood within quotation marks.
         try:
             found = json.loads(f'"{written}"')
@@ -253,8 +265,9 @@ def _lines(text: str) -> list[str]:
 
 
 def _json(value: str | list[str]) -> str:
-    """Return JSON in which characters that YAML takes for the end of a line, or refuses, are escaped."""
-    text = json.dumps(value, ensure_ascii=False)
+    """Return JSON in which placeholders, and characters that YAML takes for a line end or refuses, are escaped."""
+    literal = escape(held(value)) if isinstance(value, str) else [escape(held(word)) for word in value]
+    text = json.dumps(literal, ensure_ascii=False)
     return UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import tempfile
@@ -98,8 +99,10 @@ def _write(folder: Path, digest: str) -> None:
         )
     for name in names:
         text = store.file(digest, name, SIZE_MAX)
-        if text is not None:
-            (folder / name).write_bytes(text)
+        (folder / name).write_bytes(text or b"")
+        if text is None:
+            # An empty file of too large a size: the list of what is wrong then names the template and the limit.
+            os.truncate(folder / name, SIZE_MAX + 1)
 
 
 def _checked(folder: Path) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from deployments.ensemble import limits
 from deployments.ensemble.model import SHARED_NETWORK
 from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
@@ -15,8 +16,6 @@ from deployments.translate.naming import Names
 from deployments.translate.notes import Notes
 from deployments.translate.ports import Port, public_ports
 from deployments.translate.service import COMPLETED, STARTED, Service
-
-MAX_ALLOCATIONS = 1_000
 
 
 @dataclass(slots=True)
@@ -30,11 +29,6 @@ class Assembly:
 def assemble(services: list[Service], project: str, notes: Notes, reach: tuple[int, int]) -> Assembly:
     """Return the ensemble. `reach` is the range of public ports that nodes offer."""
     known = {service.name: service for service in services}
-    if sum(service.replicas for service in services) > MAX_ALLOCATIONS:
-        notes.refuse(
-            "services", services[0].mark, f"more than {MAX_ALLOCATIONS} copies in all", "split the file"
-        )
-        return Assembly({})
     for service in services:
         _settle_network(service, known, notes)
         _settle_dependencies(service, known, notes)
@@ -124,6 +118,9 @@ def _allocations(service: Service, names: dict[str, list[str]], notes: Notes, fo
     amounts = {"cpu": sizing.cores, "ram": sizing.ram, "disk": sizing.disk}
     assumed = "; ".join(f"{part} {amounts[part]}" for part in sizing.assumed)
     notes.assume(service.path, service.mark, assumed)
+    # Each copy waits for each copy of the others.
+    waits = service.replicas * sum(len(names[other]) for other in service.depends_on)
+    notes.count(limits.PROJECT_VALUES, waits, service.path, service.mark)
     for name in names[service.name]:
         found.tree["allocations"][name] = _allocation(service, names, _aliases(service, name, notes))
         found.places[join("allocations", name)] = (service.path, service.mark)

@@ -8,7 +8,7 @@ from collections.abc import Mapping as Variables
 from typing import Any, Final
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.build import DOCKERFILE
+from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.members.surroundings import HOST
 from deployments.ensemble.model import NO_NETWORK
@@ -113,7 +113,11 @@ def _dockerfile(build: Part, context: str, carried: Carried) -> dict[str, str]:
             )
     elif inside.startswith(("/", "..")):
         # It lies beside the folder, and does not travel with it.
-        return {"dockerfile_inline": carried.files(posixpath.join(context, inside)) or ""}
+        text = carried.files(posixpath.join(context, inside)) or ""
+        if not text:
+            said = f"it is empty, no UTF-8 text, or larger than {DOCKERFILE_MAX_BYTES >> 10} KiB"
+            build.notes.refuse(build.at("dockerfile"), build.mark("dockerfile"), said)
+        return {"dockerfile_inline": text}
     return {"dockerfile": inside} if path else {}
 
 
@@ -122,14 +126,9 @@ def _pairs(build: Part, key: str, environ: Variables[str, str], between: str = "
     node = build.node.items.get(key)
     found: dict[str, str] = {}
     if isinstance(node, Mapping):
-        build.taken.add(key)
-        rows = [
-            (name, None if one.value is None else one.text)
-            for name, one in node.items.items()
-            if isinstance(one, Scalar)
-        ]
+        rows = [(name, None if one.value is None else one.text) for name, one in build.pairs(key).items()]
     else:
-        texts = [row.text for _, row in build.rows(key) if isinstance(row, Scalar)]
+        texts = build.texts(key)
         rows = []
         for text in texts:
             at = min((text.find(sign) for sign in between if sign in text), default=-1)

@@ -7,18 +7,19 @@ import unicodedata
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 from difflib import get_close_matches
+from itertools import accumulate
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from deployments.ensemble.parse import parse
-from deployments.ensemble.problems import Mark, Problem, Report, join
+from deployments.ensemble.problems import MAX_PROBLEMS, Mark, Problem, Report, TooMuch, join
 from deployments.ensemble.text.load import load
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind
 from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
-from deployments.translate.emit import header, lines
+from deployments.translate.emit import header, least_bytes, lines
 from deployments.translate.files import Beside, Carried
 from deployments.translate.mounts import Sources, own_prefix, with_volumes_from
 from deployments.translate.notes import (
@@ -88,16 +89,31 @@ def translate(
     if dotenv is None:
         found = contents(DOTENV)
         dotenv = [] if found is None else [(DOTENV, found)]
-    variables = variables_of(dotenv, environ or {}, notes)
-    tree = Project(notes, contents, numbers).model([("", source), *more], variables)
-    if tree is None or notes.errors:
-        return _refused(notes, notes.errors)
-    top = Part(notes, "", tree)
+    try:
+        variables = variables_of(dotenv, environ or {}, notes)
+        tree = Project(notes, contents, numbers).model([("", source), *more], variables)
+        if tree is None or notes.errors:
+            return _refused(notes, notes.errors)
+        carried = Carried(notes, files, folders, beside)
+        return _translated(Part(notes, "", tree), project, variables, carried, contents, profiles, numbers)
+    except TooMuch as fault:
+        return _refused(Notes(), [*notes.errors[:MAX_PROBLEMS], fault.problem])
+
+
+def _translated(
+    top: Part,
+    project: str,
+    variables: Variables[str, str],
+    carried: Carried,
+    contents: Contents,
+    profiles: frozenset[str],
+    numbers: Numbers,
+) -> Translation:
+    notes = top.notes
     called = unicodedata.normalize("NFC", variables.get(PROJECT_NAME) or top.text("name") or project)
     plain = _PROJECT.sub("", called.lower()).strip("_-")
     sources = Sources(notes, plain, own_prefix(called, plain))
     sources.read(top)
-    carried = Carried(notes, files, folders, beside)
     carried.read(top, variables)
     _networks(top)
     services = _services(top, sources, carried, contents, variables, profiles)
@@ -120,10 +136,18 @@ def _contents(files: Files) -> Contents:
 
 def _proved(found: Assembly, notes: Notes) -> Translation:
     text = "\n".join([*_head(notes), *lines(found.tree)]) + "\n"
+    if len(text.encode(errors="replace")) > NUMBERS.ensemble_max_bytes:
+        raise _too_large("services", Mark(1, 1))
     parsed = parse(text)
     if parsed.ensemble is None:
         return _refused(notes, [_traced(error, found) for error in parsed.errors])
     return Translation(text, parsed.ensemble, (), _ordered(notes.not_carried), tuple(notes.assumed))
+
+
+def _too_large(path: str, mark: Mark) -> TooMuch:
+    said = f"the ensemble of this project is larger than {NUMBERS.ensemble_max_bytes >> 10} KiB"
+    hint = "each copy repeats the variables and files of its service: mount long texts as files, or split the project"
+    return TooMuch(Problem(path, mark.line, mark.column, said, hint, mark.file))
 
 
 def _ordered(problems: list[Problem]) -> tuple[Problem, ...]:
@@ -181,7 +205,7 @@ def _services(
         name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
     }
     wanted = _wanted(whole, profiles)
-    found = []
+    found, size = [], 0
     for name, node in whole.items():
         path, mark = join("services", name), section.mark_of(name)
         if name not in wanted:
@@ -189,11 +213,19 @@ def _services(
             continue
         service = read_service(name, Part(notes, path, node), sources, carried, contents, variables)
         service.mark = mark
+        repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
+        size += max(1, service.replicas) * least_bytes(repeated)
+        if size > NUMBERS.ensemble_max_bytes:
+            raise _too_large(path, mark)
         if service.replicas == 0:
             notes.lost(path, mark, "0 copies are asked for: the service is left out")
             continue
         found.append(service)
     share_builds(service.execution for service in found)
+    # Services that name a built image now repeat its build.
+    sizes = accumulate(service.replicas * least_bytes(service.execution) for service in found)
+    if any(size > NUMBERS.ensemble_max_bytes for size in sizes):
+        raise _too_large("services", top.mark("services"))
     if not found and not notes.errors:
         notes.refuse(
             "services", top.mark("services"), "every service is left out", "choose a profile with --profile"

@@ -29,7 +29,7 @@ def read_container(service: Part) -> dict[str, Any]:
             found["shm_size"] = units.quantity(text, SIZES, 1)
         except units.UnitFault as fault:
             service.lost("shm_size", str(fault), "such as 512m")
-    if folders := [row.text for _, row in service.rows("tmpfs") if isinstance(row, Scalar)]:
+    if folders := service.texts("tmpfs"):
         found["tmpfs"] = folders
     if limits := _ulimits(service):
         found["ulimits"] = limits
@@ -47,7 +47,7 @@ def read_container(service: Part) -> dict[str, Any]:
         if text := service.text(key):
             found[key] = text
     for key in _LISTS:
-        if rows := [row.text for _, row in service.rows(key) if isinstance(row, Scalar)]:
+        if rows := service.texts(key):
             found[key] = rows
     if labels := _pairs(service, "labels"):
         found["labels"] = labels
@@ -60,7 +60,7 @@ def _owners(service: Part) -> dict[str, Any]:
     if devices := [text for _, row in service.rows("devices") if (text := _device(row))]:
         found["devices"] = devices
     for key in ("device_cgroup_rules", "security_opt"):
-        rows = [row.text for _, row in service.rows(key) if isinstance(row, Scalar)]
+        rows = service.texts(key)
         # Many files turn SELinux off for mounted folders. The node sets the labels of its volumes itself.
         if kept := [text for text in rows if not text.startswith("label")]:
             found[key] = kept
@@ -91,8 +91,8 @@ def _pairs(service: Part, key: str) -> dict[str, str]:
     """Return a map, or a list of NAME=TEXT, as a map."""
     node = service.take(key)
     if isinstance(node, Mapping):
-        return {name: item.text for name, item in node.items.items() if isinstance(item, Scalar)}
-    texts = [row.text.partition("=") for _, row in service.rows(key) if isinstance(row, Scalar)]
+        return {name: item.text for name, item in service.pairs(key).items()}
+    texts = [text.partition("=") for text in service.texts(key)]
     return {name: text for name, _, text in texts}
 
 
@@ -136,8 +136,8 @@ def _number(node: object) -> int | None:
 def _hosts(service: Part) -> list[str]:
     node = service.take("extra_hosts")
     if isinstance(node, Mapping):
-        pairs = ((name, item.text) for name, item in node.items.items() if isinstance(item, Scalar))
+        pairs = ((name, item.text) for name, item in service.pairs("extra_hosts").items())
         # A list that was merged with another has whole entries as names.
         return [f"{name}:{text}" if text else name.replace("=", ":", 1) for name, text in pairs]
-    rows = [row.text for _, row in service.rows("extra_hosts") if isinstance(row, Scalar)]
+    rows = service.texts("extra_hosts")
     return [text.replace("=", ":", 1) for text in rows]

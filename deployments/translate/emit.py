@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from deployments.ensemble.problems import Problem
-from deployments.ensemble.text.placeholders import HELD
+from deployments.ensemble.text.placeholders import escape
 from deployments.ensemble.text.scalars import NotFinite, resolve
 
 _PLAIN = re.compile(r"[A-Za-z0-9_/.][A-Za-z0-9_/.@+-]*(?::[A-Za-z0-9_/.@+-]+)*")
@@ -37,8 +37,7 @@ def scalar(value: Any) -> str:
         return "true" if value else "false"
     if isinstance(value, int):
         return str(value)
-    # A literal ${..} must not become a placeholder of the ensemble.
-    text = str(value).replace("${", "$${").replace(HELD[0], "${").replace(HELD[1], "}")
+    text = escape(str(value))
     if _PLAIN.fullmatch(text) and len(text) < 120:
         if isinstance(value, Noted):
             return text
@@ -67,6 +66,15 @@ def lines(value: Any, indent: int = 0) -> list[str]:
         else:
             found.append(f"{blank}- {_inline(item)}")
     return found
+
+
+def least_bytes(value: Any) -> int:
+    """Return a size that the YAML of a value has at least, without writing it."""
+    if isinstance(value, Mapping):
+        return sum(len(key) + least_bytes(item) for key, item in value.items()) + 2
+    if isinstance(value, list):
+        return sum(map(least_bytes, value)) + 2
+    return len(str(value)) + 2
 
 
 def _member(head: str, item: Any, indent: int) -> list[str]:

@@ -8,9 +8,9 @@ from deployments.ensemble.names import ENVIRONMENT
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.translate.notes import Part
-from deployments.translate.project.dotenv import Unreadable, read_dotenv, read_raw
+from deployments.translate.project.interpolation import layered
 from deployments.translate.project.read import Contents
-from deployments.translate.project.variables import text_of
+from deployments.translate.project.variables import read_variables
 
 
 def read_environment(service: Part, contents: Contents, environ: Variables[str, str]) -> list[str]:
@@ -18,7 +18,7 @@ def read_environment(service: Part, contents: Contents, environ: Variables[str, 
     given = _given(service)
     # Values in files may name the service's own variables, too. Those of the project come first.
     own = {key: value for key, value, _, _ in given if value is not None}
-    found = _of_files(service, contents, {**own, **environ})
+    found = _of_files(service, contents, layered(environ, own))
     for key, value, path, mark in given:
         if value is None:
             value = environ.get(key)
@@ -86,22 +86,6 @@ def _of_files(service: Part, contents: Contents, environ: Variables[str, str]) -
             service.notes.refuse(
                 where, item.mark, f"the format {form[:20]!r} is none of compose's", "write raw"
             )
-        elif (text := text_of((name, content), service.notes)) is not None:
-            found |= _variables(service, name, text, environ, raw=form == "raw")
-    return found
-
-
-def _variables(
-    service: Part, name: str, text: str, environ: Variables[str, str], *, raw: bool
-) -> dict[str, str]:
-    missing: set[str] = set()
-    try:
-        found = read_raw(text, environ) if raw else read_dotenv(text, environ, missing)
-    except Unreadable as fault:
-        service.notes.refuse("", Mark(fault.line, 1, name), str(fault), fault.hint)
-        return {}
-    for one in sorted(missing):
-        service.notes.lost(
-            "", Mark(0, 0, name), f"the variable {one} is not set; it is empty here", f"set {one}"
-        )
+        else:
+            found |= read_variables((name, content), environ, service.notes, raw=form == "raw")
     return found

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from capabilities.rules.product import DMS
+from deployments.ensemble import limits
 from deployments.ensemble.members.container import BUNDLE
 from deployments.ensemble.names import SECRET
 from deployments.ensemble.problems import Mark
@@ -19,8 +20,6 @@ from deployments.files.rules.entries import FILE, FOLDER
 from deployments.translate import members
 from deployments.translate.notes import Files, Folders, Notes, Part, no_files, no_folders
 
-# An ensemble, and a message that carries it, has at most 1 MiB. The rest of the ensemble needs some of it.
-ALL_MAX_BYTES = 700_000
 # A longer text travels in parts, if it can.
 SHORT_BYTES = 65_536
 SECRETS = "/run/secrets"
@@ -51,7 +50,8 @@ class Carried:
     files: Files
     folders: Folders = no_folders
     beside: Beside | None = None
-    left: int = ALL_MAX_BYTES
+    # An ensemble has at most 1 MiB, and the rest of it needs some of that.
+    left: int = limits.PROJECT_TEXTS.most
     # Configs and secrets of the root by kind and name: `content`, `bundle` or `secret`; None if it cannot be had.
     shared: dict[tuple[str, str], dict[str, str] | None] = field(default_factory=dict)
 
@@ -78,15 +78,20 @@ class Carried:
         """Return a file with this content in the form of the ensemble."""
         self.left -= len(text.encode())
         if self.left < 0:
-            self.notes.lost(path, mark, f"{target[:80]}: the files are too large together", "use a volume")
+            self.notes.lost(path, mark, f"{target[:80]}: {limits.PROJECT_TEXTS.exceeded}", "use a volume")
             return []
         return [{"path": _place(target), "content": text} | ({"mode": mode} if mode else {})]
 
     def folder(self, source: str, target: str) -> list[dict[str, Any]] | None:
         """Return the files of a folder that is only read; None if it has none, or not all of them can travel."""
         names = self.folders(source)
-        texts = {name: self.files(posixpath.join(source, name)) for name in names}
-        size = sum(len((text or "").encode()) for text in texts.values())
+        texts: dict[str, str | None] = {}
+        size = 0
+        for name in names:
+            texts[name] = text = self.files(posixpath.join(source, name))
+            size += len((text or "").encode())
+            if text is None or size > self.left:
+                break
         readable = bool(texts) and None not in texts.values() and size <= self.left
         if not (readable and size <= SHORT_BYTES) and (digest := self.packed(source)):
             return [{"path": _place(target), BUNDLE: digest}]
@@ -125,7 +130,7 @@ class Carried:
                 f"the file {source[:80]} is missing: only the text of the compose file is here",
                 f"{DMS} deploy, in the folder of the compose file, takes it along",
             )
-        return f"the file {source[:80]} is missing here, or no text", "put it there"
+        return f"the file {source[:80]} is missing here, no text, or too large", "put it there"
 
     def read(self, root: Part, environ: Variables[str, str]) -> None:
         """Read the configs and secrets of the root."""

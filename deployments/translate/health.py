@@ -40,7 +40,7 @@ def read_health(service: Part) -> dict[str, Any] | None:
     # In compose a failing check ends nothing: the service is unhealthy, and its dependents go on waiting.
     found["on_unhealthy"] = KEEP
     retries = check.text("retries")
-    if retries.isascii() and retries.isdigit() and 1 <= int(retries[:9]) <= MAX_RETRIES:
+    if retries.isascii() and retries.isdigit() and len(retries) < 10 and 1 <= int(retries) <= MAX_RETRIES:
         found["retries"] = int(retries)
     elif retries and retries != "0":
         check.lost("retries", f"{retries[:20]!r} is no number from 1 to {MAX_RETRIES}")

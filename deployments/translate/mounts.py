@@ -43,6 +43,7 @@ class Sources:
     marks: dict[str, Mark] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
     _given: dict[str, str] = field(default_factory=dict)
+    _taken: set[str] = field(default_factory=set)
 
     def named(self, name: str) -> str:
         """Return the source that the ensemble mounts for the volume `name`."""
@@ -68,11 +69,11 @@ class Sources:
             return self._given[what]
         old = volume_name(f"{self.project}_{before}" if self.project else before)
         new = exact_name(f"{self.own}_{now}" if self.own else now)
-        taken = set(self._given.values()) | set(self.declared.values())
-        if new in taken:
+        if new in self._taken:
             new = _marked(new, what)
-        name, other = (old, new) if self.own == self.project and old not in taken else (new, old)
+        name, other = (old, new) if self.own == self.project and old not in self._taken else (new, old)
         self._given[what] = name
+        self._taken.add(name)
         if other != name:
             self.formerly[name] = [other]
         return name
@@ -86,6 +87,7 @@ class Sources:
             one = volumes.part(name)
             if one is not None:
                 self._one(name, one)
+                self._taken.add(self.declared[name])
 
     def _one(self, name: str, one: Part) -> None:
         if said := one.text("name"):
@@ -151,6 +153,7 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
             notes.lost(where, row.mark, f"the volumes of {name[:60]!r}, which is no service here")
             continue
         for _, item in Part(notes, "", other).rows("volumes"):
+            notes.repeat(item, where, row.mark)
             if _is_unnamed(item):
                 what = f"sharing {target_of(item)[:60]} with {name[:60]}: each has a volume of its own there"
                 notes.lost(where, row.mark, what, "give the volume a name")

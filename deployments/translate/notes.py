@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from difflib import get_close_matches
+from functools import lru_cache
 from typing import Any
 
+from deployments.ensemble import limits
 from deployments.ensemble.model import Ensemble
-from deployments.ensemble.problems import Mark, Problem, join
-from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind
+from deployments.ensemble.problems import Mark, Problem, TooMuch, join
+from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind, values_in
 from deployments.ensemble.text.tree import Sequence as Rows
 
 # The hint for a service that compose leaves out as well.
@@ -56,18 +59,36 @@ class Translation:
 
 @dataclass(slots=True)
 class Notes:
-    """Collects notes in the order of their discovery."""
+    """Collects notes in the order of their discovery, and counts what the project expands to.
+
+    Every method raises TooMuch when a limit of the whole project is exceeded, which ends the translation at once.
+    """
 
     errors: list[Problem] = field(default_factory=list)
     not_carried: list[Problem] = field(default_factory=list)
     assumed: list[Problem] = field(default_factory=list)
+    counted: Counter[limits.Limit] = field(default_factory=Counter)
+
+    def count(self, limit: limits.Limit, amount: int, path: str, mark: Mark) -> None:
+        """Count what is about to be made or read."""
+        self.counted[limit] += amount
+        if self.counted[limit] > limit.most:
+            raise TooMuch(
+                Problem(path, mark.line, mark.column, limit.exceeded, "split the project", mark.file)
+            )
+
+    def repeat(self, node: Tree, path: str, mark: Mark) -> None:
+        """Count the values of a part of the project that is about to be used once more."""
+        self.count(limits.PROJECT_VALUES, values_in(node), path, mark)
 
     def refuse(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
         """Note an error: there will be no ensemble."""
+        self.count(limits.PROJECT_NOTES, 1, path, mark)
         _add(self.errors, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
     def lost(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
         """Note that this is not carried over, or not as it was written."""
+        self.count(limits.PROJECT_NOTES, 1, path, mark)
         _add(self.not_carried, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
     def assume(self, path: str, mark: Mark, message: str) -> None:
@@ -139,6 +160,35 @@ class Part:
         self.lost(key, "must be a list, not a map")
         return []
 
+    def scalars(self, key: str) -> list[Scalar]:
+        """Return the single values of a list, and note its other items."""
+        found = []
+        for path, item in self.rows(key):
+            if isinstance(item, Scalar):
+                found.append(item)
+            else:
+                self.notes.lost(
+                    path, item.mark, f"must be a single value, not {kind(item)}", "put it in quotes"
+                )
+        return found
+
+    def texts(self, key: str) -> list[str]:
+        """Return the texts of a list, and note its other items."""
+        return [item.text for item in self.scalars(key)]
+
+    def pairs(self, key: str) -> dict[str, Scalar]:
+        """Return the single values of a map, and note its other members."""
+        part = self.part(key)
+        found = {}
+        for name, item in part.node.items.items() if part else ():
+            if isinstance(item, Scalar):
+                found[name] = item
+            else:
+                self.notes.lost(
+                    join(self.at(key), name), item.mark, f"must be a single value, not {kind(item)}"
+                )
+        return found
+
     def lost(self, key: str, message: str, hint: str = "") -> None:
         """Note that a member is not carried over."""
         self.notes.lost(self.at(key), self.mark(key), message, hint)
@@ -163,11 +213,17 @@ class Part:
 
     def _unknown(self, key: str, known: frozenset[str]) -> None:
         """Refuse a misspelt member, as compose does. One that resembles none may be from a later specification."""
-        if close := get_close_matches(key.lower(), known, n=1, cutoff=0.75):
+        if close := _meant(key[:60].lower(), known):
             said = f"{key[:60]!r} is no member of compose files"
             self.notes.refuse(self.at(key), self.mark(key), said, f"did you mean {close[0]}?")
         else:
             self.lost(key, "this program does not know the member")
+
+
+@lru_cache(maxsize=1024)
+def _meant(key: str, known: frozenset[str]) -> list[str]:
+    """Return the known member that resembles `key`. Aliases can repeat one mistake many times."""
+    return get_close_matches(key, known, n=1, cutoff=0.75)
 
 
 def words(node: Tree) -> list[str] | None:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.binding import address_of, overlaps, written
+from deployments.ensemble import limits
+from deployments.ensemble.binding import Listeners, address_of, written
 from deployments.ensemble.members.nodes import MAX_PORT
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
@@ -16,7 +18,6 @@ _SHORT = re.compile(
     r"(?:(?:(?P<host>\[[0-9A-Fa-f:.]*\]|[^:\[\]]+):)?(?P<published>[0-9-]*):)?(?P<target>[0-9-]+)(?:/(?P<protocol>\w+))?"
 )
 _RANGE = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
-MAX_RANGE = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,15 +32,14 @@ class Port:
     address: str = ""
 
 
-def read_ports(service: Part) -> list[Port]:
+def read_ports(service: Part, copies: int = 1) -> list[Port]:
     """Return the ports of a service, and note those that cannot be carried over."""
-    found: list[Port] = []
-    for path, item in service.rows("ports"):
-        found += _port(service.notes, path, item)
-    return found
+    entries = [_ports(service.notes, path, item, max(1, copies)) for path, item in service.rows("ports")]
+    return [port for ports in entries for port in ports]
 
 
-def _port(notes: Notes, path: str, item: Tree) -> list[Port]:
+def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
+    """Count the ports of one entry, and return them without making them yet."""
     if isinstance(item, Mapping):
         part = Part(notes, path, item)
         host, published = part.text("host_ip"), part.text("published")
@@ -57,9 +57,10 @@ def _port(notes: Notes, path: str, item: Tree) -> list[Port]:
         return []
     inside, outside = _range(target), _range(published) if published else None
     if not inside or (published and not outside) or inside[0] < 1:
-        notes.lost(
-            path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}, at most {MAX_RANGE} in a range"
-        )
+        notes.lost(path, item.mark, "the numbers are no ports", f"1 to {MAX_PORT}")
+        return []
+    if max(len(inside), len(outside or ())) > limits.PORT_RANGE.most:
+        notes.lost(path, item.mark, f"{limits.PORT_RANGE.exceeded}: none is opened", "write several ranges")
         return []
     try:
         address = address_of(host.strip("[]")) if host else ""
@@ -74,22 +75,20 @@ def _port(notes: Notes, path: str, item: Tree) -> list[Port]:
             notes.lost(path, item.mark, "the two ranges differ in length", "give both the same length")
             return []
         outside = outside[:1]
-    publics = outside or [0] * len(inside)
-    return [
-        Port(public, private, protocol, path, item.mark, address)
-        for public, private in zip(publics, inside, strict=True)
-    ]
+    notes.count(limits.PROJECT_PORTS, len(inside) * copies, path, item.mark)
+    return (
+        Port(outside[index] if outside else 0, private, protocol, path, item.mark, address)
+        for index, private in enumerate(inside)
+    )
 
 
-def _range(text: str) -> list[int] | None:
+def _range(text: str) -> range | None:
     match = _RANGE.fullmatch(text)
     if match is None:
         return None
     first = int(match[1])
     last = int(match[2] or match[1])
-    if not 0 <= first <= last <= MAX_PORT or last - first >= MAX_RANGE:
-        return None
-    return list(range(first, last + 1))
+    return range(first, last + 1) if first <= last <= MAX_PORT else None
 
 
 def public_ports(
@@ -97,9 +96,9 @@ def public_ports(
 ) -> list[dict[str, int | str]]:
     """Return a node's ports in the form of the ensemble. A port that nodes do not offer becomes any free one (0)."""
     low, high = reach
-    taken: dict[tuple[int, str], list[str]] = {}
+    listeners = Listeners()
     found: list[dict[str, int | str]] = []
-    for allocation, port in ports:
+    for index, (allocation, port) in enumerate(ports):
         public = port.published
         if public and not low <= public <= high:
             notes.lost(
@@ -109,14 +108,11 @@ def public_ports(
                 f"{DMS} show prints it; write a port of that range to choose one",
             )
             public = 0
-        elif public and any(
-            overlaps(port.address, other) for other in taken.get((public, port.protocol), ())
-        ):
+        elif listeners.add(public, port.protocol, port.address, index) != index:
             notes.lost(
                 port.path, port.mark, f"public port {public}/{port.protocol} is taken already: any free port"
             )
             public = 0
-        taken.setdefault((public, port.protocol), []).append(port.address)
         found.append(
             {
                 "public": written(port.address, public),

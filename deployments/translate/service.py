@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
+from deployments.ensemble import limits
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
-from deployments.ensemble.names import NODE_NAME, is_image
+from deployments.ensemble.names import MAX_IMAGE, NODE_NAME, is_image
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.translate import members
@@ -27,7 +27,6 @@ from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
 
-MAX_REPLICAS = 100
 # The member in which a service says what only this program reads, and the node of a service that names none.
 OWN, NODE = "x-dms", "node1"
 HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
@@ -85,6 +84,8 @@ def read_service(
 ) -> Service:
     """Return the service, and note the members that ensembles do not have."""
     deploy = service.part("deploy")
+    replicas = _replicas(service, deploy)
+    service.notes.count(limits.PROJECT_COPIES, replicas, service.path, service.node.mark)
     links: list[tuple[str, str]] = []
     volumes, inside = read_mounts(service, sources, carried)
     execution = _execution(name, service, sources.project, carried, contents, environ)
@@ -95,12 +96,12 @@ def read_service(
         execution=execution | inside | {KEEP: True},
         sizing=read_sizing(service, deploy),
         restarts=read_restarts(service, deploy),
-        ports=read_ports(service),
+        ports=read_ports(service, replicas),
         volumes=volumes,
         health=read_health(service),
         depends_on=_depends_on(service, links),
         node=_node(service),
-        replicas=_replicas(service, deploy),
+        replicas=replicas,
         aliases=_aliases(service),
         links=links,
     )
@@ -145,7 +146,7 @@ def _execution(
     if service.true("privileged"):
         found["privileged"] = True
         to_allow(service, "privileged", "privileged")
-    if added := [row.text for _, row in service.rows("cap_add") if isinstance(row, Scalar)]:
+    if added := service.texts("cap_add"):
         found["cap_add"] = added
         to_allow(service, "cap_add", "kernel_capabilities")
     for key in ("network_mode", "ipc", "pid", "userns_mode", "uts", "cgroup"):
@@ -172,7 +173,7 @@ def _image(name: str, service: Part, project: str) -> str:
             service.at("image"),
             service.mark("image"),
             f"{image[:80]!r} is no image name",
-            "registry/name:tag",
+            f"registry/name:tag, at most {MAX_IMAGE} characters",
         )
     return image
 
@@ -183,7 +184,7 @@ def _command(service: Part, key: str) -> list[str]:
         return []
     if isinstance(node, Scalar):
         try:
-            return shlex.split(node.text)
+            return limits.shell_words(node.text)
         except ValueError as fault:
             service.notes.refuse(
                 service.at(key), node.mark, f"no command: {fault}", "close the quotes, or write a list"
@@ -199,11 +200,10 @@ def _depends_on(service: Part, links: list[tuple[str, str]]) -> dict[str, tuple[
     """Return the services for which this one waits, and add the names that it gives them to `links`."""
     node = service.take("depends_on")
     found: dict[str, tuple[str, Mark]] = {}
-    for _, row in service.rows("links"):
-        if isinstance(row, Scalar):
-            other, _, name = row.text.partition(":")
-            found[other] = (STARTED, row.mark)
-            links.append((other, name or other))
+    for row in service.scalars("links"):
+        other, _, name = row.text.partition(":")
+        found[other] = (STARTED, row.mark)
+        links.append((other, name or other))
     if isinstance(node, Mapping):
         for name, item in node.items.items():
             condition = STARTED
@@ -220,10 +220,7 @@ def _depends_on(service: Part, links: list[tuple[str, str]]) -> dict[str, tuple[
                 condition = STARTED
             found[name] = (condition, node.mark_of(name))
         return found
-    for _, row in service.rows("depends_on"):
-        if isinstance(row, Scalar):
-            found[row.text] = (STARTED, row.mark)
-    return found
+    return found | {row.text: (STARTED, row.mark) for row in service.scalars("depends_on")}
 
 
 def _node(service: Part) -> str:
@@ -256,10 +253,11 @@ def _replicas(service: Part, deploy: Part | None) -> int:
         text = part.text(key) if part else ""
         if part is None or not text:
             continue
-        if text.isascii() and text.isdigit() and len(text) < 7 and int(text) <= MAX_REPLICAS:
+        if text.isascii() and text.isdigit() and len(text) < 7 and int(text) <= limits.SERVICE_COPIES.most:
             found = int(text)
         else:
-            part.notes.refuse(part.at(key), part.mark(key), f"{text[:20]!r} copies", f"0 to {MAX_REPLICAS}")
+            said = f"{text[:20]!r} is no number, or {limits.SERVICE_COPIES.exceeded}"
+            part.notes.refuse(part.at(key), part.mark(key), said, f"0 to {limits.SERVICE_COPIES.most}")
     if deploy is not None and deploy.text("mode") == "global":
         deploy.lost("mode", "one copy on every machine: there is only one copy here")
     return found
@@ -273,7 +271,7 @@ def _aliases(service: Part) -> list[str]:
             one = Part(service.notes, service.at("networks"), networks).part(name)
             if one is None:
                 continue
-            found += [row.text for _, row in one.rows("aliases") if isinstance(row, Scalar) and row.text]
+            found += filter(None, one.texts("aliases"))
             one.rest()
     count = len(getattr(networks, "items", ()))
     if count > 1:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
+from deployments.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.rules.limits import OFFER
 from deployments.translate.health import duration_ns
@@ -16,7 +17,6 @@ from deployments.translate.notes import Part, words
 CPU_CORES: Final = "0.05"
 RAM: Final = "64MiB"
 DISK: Final = "0"
-MAX_GPUS: Final = 64
 _BYTES = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*([kmgtKMGT]?)(?:[iI]?[bB])?")
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _VENDORS = {"nvidia": "NVIDIA", "amd": "AMD"}
@@ -162,15 +162,19 @@ def _device(device: Part, found: Sizing, *, always: bool = False) -> None:
         device.lost("driver", f"the driver {driver[:40]}")
     ids = [item for _, item in device.rows("device_ids")]
     count = device.text("count")
+    number = len(ids) or (int(count) if count.isascii() and count.isdigit() and len(count) < 10 else 0)
+    if number > SERVICE_GPUS.most:
+        device.notes.refuse(device.path, device.node.mark, SERVICE_GPUS.exceeded, "write several entries")
+        return
+    device.notes.count(PROJECT_VALUES, number, device.path, device.node.mark)
     if ids:
         device.rest(silent=frozenset({"options"}))
-        for item in ids[:MAX_GPUS]:
+        for item in ids:
             text = item.text if isinstance(item, Scalar) else ""
             plain = text.isascii() and text.isdigit() and len(text) < 5
             found.gpus.append(one | ({"index": int(text)} if plain else {"uuid": text} if text else {}))
         return
-    number = int(count) if count.isascii() and count.isdigit() and len(count) < 5 else 0
-    if not 1 <= number <= MAX_GPUS:
+    if not number:
         device.notes.lost(
             device.at("count"),
             device.mark("count"),

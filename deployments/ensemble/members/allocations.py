@@ -28,7 +28,7 @@ from deployments.ensemble.model import (
     ResourceSpec,
 )
 from deployments.ensemble.names import HOST_NAME, LABEL, SECRET, is_host_name
-from deployments.ensemble.problems import Mark, join, suggest
+from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Scalar, Tree
 from deployments.files.rules.entries import PATH_MAX
 
@@ -164,7 +164,7 @@ def _provision(top: Fields, roots: Roots) -> tuple[str, ...]:
                 path,
                 item.mark,
                 f"no script {shown[:60]!r} in the root's `scripts`",
-                suggest(shown, roots.scripts) or "define it there: `scripts: {NAME: |...}`",
+                top.report.suggest(shown, roots.scripts) or "define it there: `scripts: {NAME: |...}`",
             )
     return tuple(names)
 
@@ -179,7 +179,7 @@ def _results(top: Fields, executor: str) -> tuple[str, ...]:
                 join(join(top.path, "results"), index),
                 top.node.mark_of("results"),
                 f"{path[:60]!r} is no path of a file or folder inside",
-                "such as out or /data/out",
+                f"such as out or /data/out, at most {PATH_MAX} characters",
             )
     return found
 
@@ -194,7 +194,7 @@ def _keys(top: Fields, roots: Roots, executor: str) -> tuple[KeySpec, ...]:
     for path, item in top.rows("keys"):
         if isinstance(item, Scalar) and isinstance(item.value, str):
             if item.text not in roots.keys:
-                hint = suggest(item.text, roots.keys) or "write `- {type: ssh, file: ..}`"
+                hint = top.report.suggest(item.text, roots.keys) or "write `- {type: ssh, file: ..}`"
                 top.report.error(path, item.mark, f"no key {item.text[:60]!r} in the root's `keys`", hint)
                 continue
             top.report.warn(

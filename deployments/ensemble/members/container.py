@@ -168,7 +168,7 @@ def read_exposed(execution: Fields) -> list[int]:
     found = []
     for path, item in execution.rows(EXPOSE):
         text = item.text if isinstance(item, Scalar) else ""
-        if text.isdecimal() and 0 < int(text) <= MAX_PORT:
+        if text.isdecimal() and len(text) < 10 and 0 < int(text) <= MAX_PORT:
             found.append(int(text))
         else:
             execution.report.error(path, item.mark, f"{text[:20]!r} is no port", f"a number up to {MAX_PORT}")

@@ -16,7 +16,7 @@ from deployments.ensemble.members.machine import FIRECRACKER, read_firecracker, 
 from deployments.ensemble.members.machine import MEMBERS as MACHINE
 from deployments.ensemble.members.machine import SHAPE as MACHINE_SHAPE
 from deployments.ensemble.model import EXECUTORS, SHARED_NETWORK, Execution
-from deployments.ensemble.names import ENVIRONMENT, SECRET, VARIABLE, is_image
+from deployments.ensemble.names import ENVIRONMENT, MAX_IMAGE, SECRET, VARIABLE, is_image
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.placeholders import SECRET as PLACEHOLDER_OF_SECRET
 from deployments.ensemble.text.tree import SECRETS, Mapping, Scalar, Sequence, Tree, plain
@@ -261,7 +261,9 @@ def _container(execution: Fields) -> dict[str, Any]:
     image = execution.text("image", required=hint) or (_allocation(execution.path) if builds else "")
     if image and not is_image(image):
         execution.error(
-            "image", f"{image[:80]!r} is no image name", "registry/name:tag, the name in small letters"
+            "image",
+            f"{image[:80]!r} is no image name",
+            f"registry/name:tag, the name in small letters, at most {MAX_IMAGE} characters",
         )
     params: dict[str, Any] = {"image": image} | _command(execution)
     if user := execution.text("user"):

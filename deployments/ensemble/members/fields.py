@@ -12,7 +12,7 @@ from decimal import Decimal
 from typing import Any
 
 from deployments.ensemble import units
-from deployments.ensemble.problems import Mark, Problem, Report, TooMuch, join, suggest
+from deployments.ensemble.problems import Mark, Problem, Report, TooMuch, join
 from deployments.ensemble.text.tree import UNFILLED, Scalar, Sequence, Tree, kind
 from deployments.ensemble.text.tree import Mapping as MapNode
 
@@ -38,19 +38,20 @@ class Shape:
 class Context:
     """State that all readers of one document share.
 
-    A `canonical` document is V1 JSON, where a bare number is in the base unit and scripts are base64. `budget` is the
-    number of values that templates may still add.
+    A `canonical` document is V1 JSON, where a bare number is in the base unit and scripts are base64. `most` is the
+    number of values that templates may add.
     """
 
     report: Report
     canonical: bool = False
-    budget: int = 500_000
+    most: int = 500_000
+    spent: int = 0
 
     def spend(self, units: int, path: str, mark: Mark) -> None:
-        """Take the `units` values that a template adds from the budget. Raise TooMuch when it is used up."""
-        self.budget -= units
-        if self.budget < 0:
-            message = "the templates expand to too many values"
+        """Count the `units` values that a template adds. Raise TooMuch when they are too many."""
+        self.spent += units
+        if self.spent > self.most:
+            message = f"the templates expand to more than {self.most} values"
             raise TooMuch(Problem(path, mark.line, mark.column, message, "use smaller or fewer templates"))
 
 
@@ -82,7 +83,7 @@ class Fields:
                 continue
             modern = self.shape.older.get(key) or name
             if modern is None:
-                hint = self.shape.hints.get(key) or suggest(key, self.shape.known)
+                hint = self.shape.hints.get(key) or self.report.suggest(key, self.shape.known)
                 self.report.warn(
                     path,
                     mark,
@@ -140,7 +141,9 @@ class Fields:
         if node.text in words:
             return node.text
         shown = repr(node.text[:60]) if node.text else "empty text"
-        self.error(key, f"must be one of {', '.join(words)}, not {shown}", suggest(node.text, words))
+        self.error(
+            key, f"must be one of {', '.join(words)}, not {shown}", self.report.suggest(node.text, words)
+        )
         return default
 
     def boolean(self, key: str) -> bool | None:

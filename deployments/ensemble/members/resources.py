@@ -7,7 +7,7 @@ from typing import Any
 from deployments.ensemble import fragments, units
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.model import GpuSpec, ResourceSpec
-from deployments.ensemble.problems import Mark, suggest
+from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.rules.limits import LIMIT, OFFER
 
@@ -82,7 +82,8 @@ def templated(context: Context, node: Tree, path: str, templates: dict[str, Tree
             path,
             name.mark,
             f"no template {name.text[:60]!r} in the root's `resources`",
-            suggest(name.text, templates) or "define it there: `resources: {small: {cpu: ...}}`",
+            context.report.suggest(name.text, templates)
+            or "define it there: `resources: {small: {cpu: ...}}`",
         )
         return None
     if isinstance(node, Mapping):

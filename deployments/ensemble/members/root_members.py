@@ -14,7 +14,7 @@ from deployments.ensemble.members.resources import SCHEMA as RESOURCES
 from deployments.ensemble.members.volumes import SCHEMA as VOLUME
 from deployments.ensemble.model import ESCALATIONS, STRATEGIES, ContractSpec, EdgeSpec, SupervisorSpec
 from deployments.ensemble.names import LABEL, NODE_NAME
-from deployments.ensemble.problems import join, suggest
+from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Scalar, Tree
 from deployments.matching.cost import TERMS, WEIGHT_MAX, WEIGHTS
 
@@ -122,7 +122,7 @@ def read_edges(top: Fields, nodes: Collection[str]) -> tuple[EdgeSpec, ...]:
             edge.report.error(path, edge.mark, "an edge leads from a node to another", "name two nodes")
         for end in (source, target):
             if end and end not in nodes:
-                edge.report.error(path, edge.mark, f"no node {end[:60]!r}", suggest(end, nodes))
+                edge.report.error(path, edge.mark, f"no node {end[:60]!r}", edge.report.suggest(end, nodes))
         found.append(EdgeSpec(source, target, _limit(edge, "rtt"), _limit(edge, "bw")))
     return tuple(found)
 
@@ -147,7 +147,7 @@ def _supervisor(supervisor: Fields, allocations: Collection[str]) -> SupervisorS
         name = item.text if isinstance(item, Scalar) else ""
         if name and name not in allocations:
             supervisor.report.error(
-                path, item.mark, f"no allocation {name[:60]!r}", suggest(name, allocations)
+                path, item.mark, f"no allocation {name[:60]!r}", supervisor.report.suggest(name, allocations)
             )
     children = [
         _supervisor(child, allocations)

@@ -15,13 +15,20 @@ import yaml
 from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.text import copied
-from deployments.ensemble.text.placeholders import SECRET, mark_at, mark_in, marks_of, unescape
+from deployments.ensemble.text.placeholders import SECRET, mark_at, marks_of, placeholder_in, unescape
 from deployments.ensemble.text.scalars import NotFinite, resolve
 from deployments.ensemble.text.source import decode
-from deployments.ensemble.text.tree import SECRETS, UNFILLED, Mapping, Scalar, Sequence, Tree, Value, kind
-
-# A long text counts as several units, so that many aliases of it reach the limit too.
-CHARACTERS_PER_UNIT = 64
+from deployments.ensemble.text.tree import (
+    CHARACTERS_PER_UNIT,
+    SECRETS,
+    UNFILLED,
+    Mapping,
+    Scalar,
+    Sequence,
+    Tree,
+    Value,
+    kind,
+)
 
 _CORE = "tag:yaml.org,2002:"
 _RESOLVED_TAGS = frozenset({f"{_CORE}{name}" for name in ("int", "float", "bool", "null")})
@@ -159,12 +166,12 @@ class _Loader:
         if self._wants_key():
             if plain and (odd := copied.in_key(text)):
                 self.report.error(self._path(), mark, *odd)
-            self._name(text, mark, plain)
+            self._name(text if self.literal else unescape(text), mark, plain)
             return
         node = Scalar(text, text, mark, units, tag=merging or "")
         if refused:
             node.value = UNFILLED
-        elif not self.literal and "{" in text and (found := mark_in(text)):
+        elif not self.literal and "${" in text and (found := placeholder_in(text)):
             self.report.error(self._path(), mark, *found)
             node.value = UNFILLED
         elif not self.literal and "${secret:" in text and SECRET.search(text):
@@ -330,7 +337,7 @@ def load(
 ) -> Tree | None:
     """Return the tree of `source`, or None; `report` gets everything that is wrong with it.
 
-    With `literal`, marks and placeholders in values are ordinary text, because other formats have their own.
+    With `literal`, placeholders in values are ordinary text, because other formats have their own.
     """
     text = decode(source, report, max_bytes=numbers.ensemble_max_bytes)
     if text is None:

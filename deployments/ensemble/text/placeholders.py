@@ -1,7 +1,8 @@
 """Find and resolve the marks `{{ name }}` and the placeholders `${source:key}` in ensembles.
 
-Templates contain `{{ name }}` marks for the values of a form. The command line resolves `${..}` placeholders. The
-parser reports each one that is left as an error. `$${` means a literal `${`.
+Templates contain `{{ name }}` marks for the values of a form. Within a text such braces are text; in the place of a
+whole value YAML reads them as a map, and the parser reports them. The command line resolves `${..}` placeholders, and
+the parser reports each one that is left. `$${` means a literal `${`.
 
 `${secret:name}` stays in the ensemble: only the node that starts the container gets the value.
 
@@ -12,6 +13,7 @@ scalars, so that they cannot change the document's structure. Comments and line 
 
 from __future__ import annotations
 
+import functools
 import json
 import os
 import re
@@ -24,6 +26,7 @@ import yaml
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.ensemble import limits
 from deployments.ensemble.problems import Mark, Report
 from deployments.ensemble.text.scalars import NotFinite
 from deployments.ensemble.text.scalars import resolve as scalar_value
@@ -43,7 +46,10 @@ Found = tuple[str, str]
 
 
 def _unfilled(shown: str, name: str) -> Found:
-    return f"the mark {shown} is not filled in", f"put the value of {name} in its place"
+    return (
+        f"the mark {shown} is not filled in",
+        f"put the value of {name} in its place, or quotes around a text",
+    )
 
 
 def mark_at(text: str, index: int) -> Found | None:
@@ -54,17 +60,29 @@ def mark_at(text: str, index: int) -> Found | None:
     return None
 
 
-def mark_in(text: str) -> Found | None:
-    """Return message and hint if the scalar's `text` contains a mark or an unresolved placeholder."""
-    for pattern in (_BRACES, _DOLLAR):
-        if (found := pattern.search(text)) and text[max(0, found.start() - 1) : found.start()] != "$":
-            return _unfilled(found[0], found[1])
-    if "${" in text and (found := PLACEHOLDER.search(text)):
+def placeholder_in(text: str) -> Found | None:
+    """Return message and hint if the scalar's `text` contains an unresolved placeholder."""
+    if found := PLACEHOLDER.search(text):
         return (
             f"the placeholder {found[0][:80]} is not resolved",
             f"the command line resolves it ({DMS} deploy -f FILE); for a literal write $${{...}}",
         )
     return None
+
+
+def escape(text: str) -> str:
+    """Return `text` as an ensemble has to write it. Only a secret between the signs `HELD` remains one."""
+    return text.replace("${", "$${").replace(HELD[0], "${").replace(HELD[1], "}")
+
+
+def held(text: str) -> str:
+    """Return a text that a person has typed with the signs `HELD` around each `${secret:NAME}`."""
+    return SECRET.sub(lambda found: f"{HELD[0]}secret:{found[1]}{HELD[1]}", text)
+
+
+def without_placeholders(members: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the members of a request with each `${..}` as text. Secrets and `$${` mean what they do in files."""
+    return dict(json.loads(PLACEHOLDER.sub(r"$\g<0>", json.dumps(members))))
 
 
 def unescape(text: str) -> str:
@@ -91,7 +109,6 @@ def fill(text: str, values: Mapping[str, str]) -> str:
 
 
 Source = Callable[[str], str | None]
-MAX_ROUNDS = 16
 # Letters, so that YAML takes it for a text.
 UNPACKED = "f" * 64
 _ESCAPED = re.compile("[\x7f-\x9f\u2028\u2029\ufeff]")
@@ -101,15 +118,32 @@ class Unresolved(ValueError):
     """A placeholder has no value. The message says which one and why."""
 
 
-def resolve_value(text: str, sources: Mapping[str, Source], *, max_characters: int) -> str:
-    """Return `text` with every placeholder replaced. Raise Unresolved if one has no value."""
-    for _ in range(MAX_ROUNDS):
-        if PLACEHOLDER.search(text) is None:
-            return text
-        text = PLACEHOLDER.sub(lambda found: _value(found[1], sources), text)
-        if len(text) > max_characters:
-            raise Unresolved("the resolved text is too large")
-    raise Unresolved(f"placeholders lead to placeholders more than {MAX_ROUNDS} times; is there a cycle?")
+class _TooLarge(Unresolved):
+    """The values of the placeholders do not fit into an ensemble."""
+
+
+class _Resolver:
+    """Replaces the placeholders of one document. It counts each value before it puts it in."""
+
+    def __init__(self, sources: Mapping[str, Source], max_bytes: int) -> None:
+        self._sources = {name: functools.cache(source) for name, source in sources.items()}
+        self._max_bytes = max_bytes
+        self._inserted = 0
+
+    def resolve(self, text: str) -> str:
+        """Return `text` with every placeholder replaced. Raise Unresolved if one has no value."""
+        for _ in range(limits.PLACEHOLDER_ROUNDS.most):
+            text = PLACEHOLDER.sub(self._counted, text)
+            if PLACEHOLDER.search(text) is None:
+                return text
+        raise Unresolved(f"{limits.PLACEHOLDER_ROUNDS.exceeded}; is there a cycle?")
+
+    def _counted(self, found: re.Match[str]) -> str:
+        value = _value(found[1], self._sources)
+        self._inserted += len(value)
+        if self._inserted > self._max_bytes:
+            raise _TooLarge(f"the resolved text is too large: more than {self._max_bytes >> 10} KiB")
+        return value
 
 
 def _value(body: str, sources: Mapping[str, Source]) -> str:
@@ -130,7 +164,7 @@ def _value(body: str, sources: Mapping[str, Source]) -> str:
         return default
     what = {
         "env": "environment variable is unset or empty",
-        "file": "file cannot be read or is empty",
+        "file": "file is missing or empty",
         "folder": "file or folder is missing",
     }
     raise Unresolved(f"failed to resolve ${{{body[:80]}}}: the {what.get(name, 'value is missing')}")
@@ -146,16 +180,24 @@ def resolve_placeholders(
     if "${" not in text or PLACEHOLDER.search(text) is None:
         return text
     pieces: list[str] = []
-    done = 0
+    done = depth = 0
+    resolver = _Resolver(sources, max_bytes)
     try:
         for event in yaml.parse(text, Loader=yaml.CSafeLoader):
+            depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
+            if depth > NUMBERS.ensemble_max_depth:
+                return text  # YAML's scanner takes square time for deep brackets
             if event.__class__ is not yaml.ScalarEvent or PLACEHOLDER.search(event.value) is None:
                 continue
             start: Any = event.start_mark
             end: Any = event.end_mark
             try:
-                value = resolve_value(event.value, sources, max_characters=max_bytes)
+                value = resolver.resolve(event.value)
                 value.encode("utf-8")
+            except _TooLarge as fault:
+                hint = "let large files travel with ${folder:PATH}"
+                report.error("", Mark(start.line + 1, start.column + 1), str(fault), hint)
+                return text
             except Unresolved as fault:
                 hint = "set it, give a default as ${name:-default}, or write $${...} for a literal"
                 report.error("", Mark(start.line + 1, start.column + 1), str(fault), hint)
@@ -165,7 +207,13 @@ def resolve_placeholders(
                     "", Mark(start.line + 1, start.column + 1), "the resolved value is no UTF-8 text"
                 )
                 continue
-            pieces += [text[done : start.index], _quoted(event, value), "\n" * (end.line - start.line)]
+            anchor = f"&{event.anchor} " if event.anchor else ""
+            pieces += [
+                text[done : start.index],
+                anchor,
+                _quoted(event, value),
+                "\n" * (end.line - start.line),
+            ]
             done = end.index
     except yaml.YAMLError:
         return text
@@ -194,9 +242,17 @@ def sources_of(folder: Path, environ: Mapping[str, str], packed: Source | None =
         try:
             with (folder / key).open("rb") as stream:
                 data = stream.read(NUMBERS.ensemble_max_bytes + 1)
-            return None if len(data) > NUMBERS.ensemble_max_bytes else data.decode("utf-8").removesuffix("\n")
-        except (OSError, ValueError):
+        except (FileNotFoundError, NotADirectoryError, ValueError):
             return None
+        except OSError as fault:
+            # A default stands for a missing file, and must not hide one that is there.
+            raise Unresolved(f"the file {key[:80]} cannot be read: {fault.strerror}") from None
+        if len(data) > NUMBERS.ensemble_max_bytes:
+            raise _TooLarge(f"the file {key[:80]} is larger than {NUMBERS.ensemble_max_bytes >> 10} KiB")
+        try:
+            return data.decode("utf-8").removesuffix("\n")
+        except UnicodeDecodeError:
+            raise Unresolved(f"the file {key[:80]} is no UTF-8 text") from None
 
     def there(key: str) -> str | None:
         return UNPACKED if is_address(key) or (folder / key).exists() else None

@@ -14,6 +14,7 @@ from typing import BinaryIO
 
 from deployments.ensemble.problems import Mark, Report
 
+SPLIT = "use templates or anchors for what repeats, or split the ensemble"
 # YAML allows only printable characters, tabs and line breaks; this matches all others.
 _CONTROL = re.compile("[^\t\n\r\x20-\x7e\x85\xa0-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 # Byte order marks. Windows programs save text as UTF-16 and say so with one.
@@ -31,7 +32,7 @@ def too_large(report: Report, max_bytes: int) -> None:
         "",
         Mark(1, 1),
         f"the document is larger than {max_bytes >> 10} KiB",
-        "use templates or anchors for what repeats, or split the ensemble",
+        SPLIT,
     )
 
 

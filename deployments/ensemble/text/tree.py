@@ -14,6 +14,8 @@ class Unfilled:
     """The value of a scalar with a reported error, such as a mark that is not filled in. Further checks skip it."""
 
 
+# A long text counts as several values, so that many aliases of it reach the limit too.
+CHARACTERS_PER_UNIT: Final = 64
 UNFILLED: Final = Unfilled()
 # The tag of a text with `${secret:name}`. Its literal `${` are still written as `$${`.
 SECRETS: Final = "secrets"
@@ -80,6 +82,20 @@ def kind(node: Tree) -> str:
     return "empty text" if not node.text else "text"
 
 
+def values_in(node: Tree) -> int:
+    """Return the size of a tree, counted as the loader counts it. After a merge, `units` does not have it."""
+    if isinstance(node, Mapping):
+        return 1 + sum(units_of(key) + values_in(item) for key, item in node.items.items())
+    if isinstance(node, Sequence):
+        return 1 + sum(map(values_in, node.items))
+    return units_of(node.text)
+
+
+def units_of(text: str) -> int:
+    """Return as how many values a text counts."""
+    return 1 + len(text) // CHARACTERS_PER_UNIT
+
+
 def plain(node: Tree) -> Any:
     """Return the node as JSON values: whole numbers as int, others as float."""
     if isinstance(node, Mapping):
@@ -105,7 +121,7 @@ def grow(value: Any, mark: Mark | None = None) -> Tree:
     if value is None or isinstance(value, bool):
         return Scalar({None: "null", True: "true", False: "false"}[value], value, mark)
     if isinstance(value, int | str):
-        return Scalar(str(value), value, mark, 1 + len(str(value)) // 64)
+        return Scalar(str(value), value, mark, units_of(str(value)))
     if isinstance(value, float):
         number = Decimal(repr(value))
         if not number.is_finite():

@@ -23,8 +23,15 @@ def registry_of(image: str) -> str:
 
 def registries_in(dockerfile: str) -> list[str]:
     """Return the registries of the images on which a Dockerfile rests."""
-    images = re.findall(r"(?im)^\s*(?:FROM\s+(?:--\S+\s+)*|COPY\s.*?--from=)([^\s$]+)(?=\s|$)", dockerfile)
-    return list(dict.fromkeys(map(registry_of, images)))
+    images = []
+    # Word by word: a pattern for the whole text takes square time for many empty lines.
+    for line in dockerfile.splitlines():
+        word, *rest = line.split() or [""]
+        if word.upper() == "FROM":
+            images += [one for one in rest if not one.startswith("--")][:1]
+        elif word.upper() == "COPY":
+            images += [one.partition("=")[2] for one in rest if one.lower().startswith("--from=")][:1]
+    return list(dict.fromkeys(registry_of(image) for image in images if image and "$" not in image))
 
 
 def login_name(registry: str) -> str:

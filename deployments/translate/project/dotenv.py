@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections import ChainMap
 from collections.abc import Mapping as Variables
 from types import MappingProxyType
 
-from deployments.translate.project.interpolation import Unclear, interpolate
+from deployments.ensemble import limits
+from deployments.translate.project.interpolation import Unclear, interpolate, layered
 
 _EXPORT = re.compile(r"export[ \t]+")
 _NAME = re.compile(r"([\w.\-\[\]]*)[ \t\f\v\xa0]*(?=([=:\n]|\Z))")
@@ -36,10 +36,11 @@ def read_dotenv(
     """
     text = text.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
     found: dict[str, str] = {}
-    variables = ChainMap(dict(environ), found)
-    position = 0
+    variables = layered(environ, found)
+    position = begun = characters = 0
+    line = 1
     while (position := _next(text, position)) < len(text):
-        line = text.count("\n", 0, position) + 1
+        line, begun = line + text.count("\n", begun, position), position
         if export := _EXPORT.match(text, position):
             position = export.end()
         name = _NAME.match(text, position)
@@ -53,6 +54,9 @@ def read_dotenv(
             continue
         value, position = _value(text, name.end() + 1, line, variables, missing)
         found[key] = value
+        characters += len(value)
+        if characters > limits.FILE_VARIABLES.most:
+            raise Unreadable(line, limits.FILE_VARIABLES.exceeded, "mount long texts as files")
     return found
 
 

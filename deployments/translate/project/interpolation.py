@@ -3,30 +3,35 @@
 from __future__ import annotations
 
 import re
+from collections import ChainMap
 from collections.abc import Mapping as Variables
 
+from deployments.ensemble import limits
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.placeholders import HELD
 from deployments.ensemble.text.scalars import NotFinite, resolve
-from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
+from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree, units_of
 from deployments.translate.notes import Notes
 
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _OPERATOR = re.compile(r":?[-?+]")
-MAX_DEPTH = 16
-MAX_CHARACTERS = 65_536
 
 
 class Unclear(ValueError):
     """An expression is invalid, or the file requires a variable that has no value."""
 
 
+def layered(*layers: Variables[str, str]) -> Variables[str, str]:
+    """Return the variables of all layers without copying them. The first layer that has a name counts."""
+    return ChainMap(*layers)  # type: ignore[arg-type]  # nobody writes to it
+
+
 def interpolate(text: str, variables: Variables[str, str], missing: set[str], depth: int = 0) -> str:
     """Return `text` with its variables replaced. Unset ones become empty and are added to `missing`. Raise Unclear."""
-    if depth > MAX_DEPTH:
-        raise Unclear("defaults within defaults go too deep")
+    if depth > limits.DEFAULTS_DEPTH.most:
+        raise Unclear(limits.DEFAULTS_DEPTH.exceeded)
     pieces: list[str] = []
-    position = 0
+    position = inserted = 0
     while (start := text.find("$", position)) >= 0:
         pieces.append(text[position:start])
         if text.startswith("$$", start):
@@ -43,10 +48,10 @@ def interpolate(text: str, variables: Variables[str, str], missing: set[str], de
             # A dollar sign before anything else stands for itself, as at the end of a pattern.
             pieces.append("$")
             position = start + 1
-    done = "".join([*pieces, text[position:]])
-    if len(done) > MAX_CHARACTERS:
-        raise Unclear("the value is too long once its variables are replaced")
-    return done
+        inserted += len(pieces[-1])
+        if inserted > limits.INSERTED.most:
+            raise Unclear(limits.INSERTED.exceeded)
+    return "".join([*pieces, text[position:]])
 
 
 def _closing(text: str, position: int) -> int:
@@ -112,6 +117,7 @@ def interpolated(node: Tree, path: str, variables: Variables[str, str], notes: N
     except Unclear as fault:
         notes.refuse(path, node.mark, str(fault), "set it in the environment or in .env beside the file")
         return node
+    notes.count(limits.PROJECT_VALUES, max(0, units_of(text) - node.units), path, node.mark)
     for name in sorted(missing):
         notes.lost(path, node.mark, f"the variable {name} is not set; it is empty here", f"set {name}")
     # A bare `${PORT}` may stand for a number.

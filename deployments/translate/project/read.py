@@ -8,9 +8,10 @@ from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 
 from capabilities.rules.numbers import NUMBERS, Numbers
+from deployments.ensemble import limits
 from deployments.ensemble.problems import Mark, Problem, Report, join
 from deployments.ensemble.text.load import load
-from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind
+from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT, Mapping, Scalar, Tree, kind
 from deployments.ensemble.text.tree import Sequence as Rows
 from deployments.translate.notes import Notes, Part
 from deployments.translate.project.interpolation import interpolated
@@ -18,10 +19,9 @@ from deployments.translate.project.merge import merged, settled
 from deployments.translate.project.places import beside, relocate
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 
-# Returns the content of a file beside the first compose file, or None if it cannot be read.
+# Returns the content of a file beside the first compose file, or None if there is none. Of a file that is too large it
+# returns enough for the reader to refuse it.
 Contents = Callable[[str], bytes | None]
-MAX_DEPTH = 16
-MAX_FILES = 200
 SECTIONS = ("services", "volumes", "networks", "configs", "secrets")
 
 
@@ -32,7 +32,6 @@ class Project:
     notes: Notes
     contents: Contents
     numbers: Numbers = NUMBERS
-    read: int = 0
     # Files that services extend, by name: several services may extend the same one.
     bases: dict[str, Mapping | None] = field(default_factory=dict)
 
@@ -65,10 +64,12 @@ class Project:
 
     def _tree(self, file: Named, variables: Variables[str, str], folder: str) -> Mapping | None:
         """Return the content of one file with its variables replaced."""
-        self.read += 1
         name, content = file
+        self.notes.count(limits.PROJECT_FILES, 1, "", Mark(0, 0, name))
         report = Report()
         root = load(content, report, numbers=self.numbers, literal=True)
+        values = root.units if root else len(content) // CHARACTERS_PER_UNIT
+        self.notes.count(limits.PROJECT_VALUES, values, "", Mark(1, 1, name))
         if root is not None and name:
             root = placed(root, name)
         for warning in report.warnings:
@@ -88,13 +89,13 @@ class Project:
 
     def _other(self, name: str, path: str, mark: Mark) -> Named | None:
         """Return another file of the project, or note at `mark` why there is none."""
-        content = self.contents(name) if self.read < MAX_FILES else None
+        content = self.contents(name)
         if content is None:
-            said = "cannot be read" if self.read < MAX_FILES else f"is one more than {MAX_FILES} files"
             self.notes.refuse(
-                path, mark, f"the file {name[:80]} {said}", "put it where the compose file says"
+                path, mark, f"the file {name[:80]} cannot be read", "put it where the compose file says"
             )
             return None
+        self.notes.count(limits.PROJECT_VALUES, len(content) // CHARACTERS_PER_UNIT, path, mark)
         return name, content
 
     def _extended(
@@ -107,9 +108,9 @@ class Project:
         at, mark = join(path, "extends"), service.mark_of("extends")
         kept = {key: item for key, item in service.items.items() if key != "extends"}
         rest = Mapping(kept, service.mark, service.marks)
-        if depth >= MAX_DEPTH:
+        if depth >= limits.PROJECT_DEPTH.most:
             self.notes.refuse(
-                at, mark, "services extend each other in a circle", "let one of them extend nothing"
+                at, mark, f"a circle, or {limits.PROJECT_DEPTH.exceeded}", "let one of them extend nothing"
             )
             return rest
         name, file = node.text if isinstance(node, Scalar) else "", ""
@@ -132,6 +133,7 @@ class Project:
             self.notes.refuse(at, mark, f"no service {name[:60]!r} to extend", "name one that is there")
             return rest
         base = self._extended(base, join("services", name), services, variables, depth + 1)
+        self.notes.repeat(base, at, mark)
         return merged(base, rest, self.notes, path)
 
     def _included(self, root: Mapping, variables: Variables[str, str], folder: str, depth: int) -> Mapping:
@@ -141,9 +143,9 @@ class Project:
         items = {key: item for key, item in root.items.items() if key != "include"}
         found = Mapping(items, root.mark, root.marks)
         for path, row in Part(self.notes, "", root).rows("include"):
-            if depth >= MAX_DEPTH:
+            if depth >= limits.PROJECT_DEPTH.most:
                 self.notes.refuse(
-                    path, row.mark, "files include each other in a circle", "let one include nothing"
+                    path, row.mark, f"a circle, or {limits.PROJECT_DEPTH.exceeded}", "let one include nothing"
                 )
                 return found
             other = self._include(path, row, variables, folder, depth)
@@ -162,8 +164,8 @@ class Project:
         names, environment, inside = [row.text if isinstance(row, Scalar) else ""], [], ""
         if isinstance(row, Mapping):
             part = Part(self.notes, path, row)
-            names = [item.text for _, item in part.rows("path") if isinstance(item, Scalar)]
-            environment = [item.text for _, item in part.rows("env_file") if isinstance(item, Scalar)]
+            names = part.texts("path")
+            environment = part.texts("env_file")
             inside = part.text("project_directory")
             part.rest()
         if not names or not names[0]:

@@ -6,44 +6,58 @@ from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.problems import Mark, Report
-from deployments.ensemble.text.source import decode
+from deployments.ensemble import limits
+from deployments.ensemble.problems import Mark, Report, TooMuch
+from deployments.ensemble.text.source import SPLIT, decode
+from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT
 from deployments.translate.notes import Notes
-from deployments.translate.project.dotenv import Unreadable, read_dotenv
+from deployments.translate.project.dotenv import Unreadable, read_dotenv, read_raw
+from deployments.translate.project.interpolation import layered
 
 DOTENV = ".env"
 # A file's name and its content.
 Named = tuple[str, str | bytes]
 
 
-def text_of(file: Named, notes: Notes) -> str | None:
-    """Return the text of a file; None, and an error with its place, if it is none."""
-    report = Report()
+def read_variables(
+    file: Named, environ: Variables[str, str], notes: Notes, *, raw: bool = False
+) -> dict[str, str]:
+    """Return the variables of one file, and note what is wrong with it. Its values may name those of `environ`."""
+    name, report, missing = file[0], Report(), set[str]()
     text = decode(file[1], report, max_bytes=NUMBERS.ensemble_max_bytes)
     for error in report.errors:
-        notes.refuse("", Mark(error.line, error.column, file[0]), error.message, error.hint)
-    return text
+        hint = "keep only the variables that are needed" if error.hint == SPLIT else error.hint
+        notes.refuse("", Mark(error.line, error.column, name), error.message, hint)
+    if text is None:
+        notes.count(limits.PROJECT_VALUES, len(file[1]) // CHARACTERS_PER_UNIT, "", Mark(0, 0, name))
+        return {}
+    # Many services can name one file, and each reads it with its own variables.
+    lines = max(text.count("\n"), text.count("\r"))
+    notes.count(limits.PROJECT_VALUES, lines + len(text) // CHARACTERS_PER_UNIT, "", Mark(0, 0, name))
+    try:
+        found = read_raw(text, environ) if raw else read_dotenv(text, environ, missing)
+    except Unreadable as fault:
+        notes.refuse("", Mark(fault.line, 1, name), str(fault), fault.hint)
+        return {}
+    grown = sum(map(len, found.values())) - len(text)
+    notes.count(limits.PROJECT_VALUES, max(0, grown) // CHARACTERS_PER_UNIT, "", Mark(0, 0, name))
+    for one in sorted(missing):
+        notes.lost("", Mark(0, 0, name), f"the variable {one} is not set; it is empty here", f"set {one}")
+    return found
 
 
-def variables_of(files: Sequence[Named], environ: Variables[str, str], notes: Notes) -> dict[str, str]:
+def variables_of(files: Sequence[Named], environ: Variables[str, str], notes: Notes) -> Variables[str, str]:
     """Return the caller's variables and those of the `.env` files. The caller's come first, then later files."""
     found: dict[str, str] = {}
+    variables = layered(environ, found)
     for file in files:
-        text = text_of(file, notes)
-        if text is None:
-            continue
-        missing: set[str] = set()
-        try:
-            found |= read_dotenv(text, {**found, **environ}, missing)
-        except Unreadable as fault:
-            notes.refuse("", Mark(fault.line, 1, file[0]), str(fault), fault.hint)
-        for name in sorted(missing):
-            notes.lost(
-                "", Mark(0, 0, file[0]), f"the variable {name} is not set; it is empty here", f"set {name}"
-            )
-    return found | dict(environ)
+        found |= read_variables(file, variables, notes)
+    return variables
 
 
-def variables_at(files: Sequence[Named], environ: Variables[str, str]) -> dict[str, str]:
+def variables_at(files: Sequence[Named], environ: Variables[str, str]) -> Variables[str, str]:
     """Return the variables where nobody asks for what is wrong with the files: translating them says that."""
-    return variables_of(files, environ, Notes())
+    try:
+        return variables_of(files, environ, Notes())
+    except TooMuch:
+        return environ

@@ -8,8 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.problems import Report
 from deployments.ensemble.text.placeholders import HELD
+from deployments.ensemble.text.source import decode, read
 from deployments.translate.project.dotenv import Unreadable, read_dotenv
+from deployments.translate.project.interpolation import layered
 
 ALLOCATION: Final = "main"
 NODE: Final = "here"
@@ -105,26 +109,34 @@ def variables(given: Sequence[str], files: Sequence[str], environ: Mapping[str, 
     """
     found: dict[str, str] = {}
     for file in files:
+        report = Report()
         try:
-            text = Path(file).read_text(encoding="utf-8")
-        except (OSError, UnicodeDecodeError) as fault:
-            reason = fault.strerror if isinstance(fault, OSError) else "it is no UTF-8 text"
-            raise Unclear(f"--env-file {file}: {reason}") from None
+            data = read(Path(file), report, max_bytes=NUMBERS.ensemble_max_bytes)
+        except OSError as fault:
+            raise Unclear(f"--env-file {file}: {fault.strerror}") from None
+        text = None if data is None else decode(data, report, max_bytes=NUMBERS.ensemble_max_bytes)
+        if text is None:
+            raise Unclear(f"--env-file {file}: {report.errors[0].message}")
         missing: set[str] = set()
         try:
-            found |= read_dotenv(text, {**found, **environ}, missing)
+            found |= read_dotenv(text, layered(environ, found), missing)
         except Unreadable as fault:
             hint = f"; {fault.hint}" if fault.hint else ""
             raise Unclear(f"--env-file {file}: line {fault.line}: {fault}{hint}") from None
         if missing:
             raise Unclear(f"--env-file {file}: {', '.join(sorted(missing))} is not set")
+    entries = {name: _with_secrets(value) for name, value in found.items()}
     for text in given:
         name, equals, value = text.partition("=")
         if not equals and name not in environ:
             raise Unclear(f"--env {text}: it is not set here; write KEY=VALUE, or export it first")
-        found[name] = value if equals else environ[name]
-    # A secret of the site stays in the form of the ensemble.
-    return [f"{name}={value.replace(HELD[0], '${').replace(HELD[1], '}')}" for name, value in found.items()]
+        entries[name] = value if equals else _with_secrets(environ[name])
+    return [f"{name}={value}" for name, value in entries.items()]
+
+
+def _with_secrets(value: str) -> str:
+    """Return a value of a file or of the environment in which only a secret between `HELD` is written as one."""
+    return value.replace("${secret:", "$${secret:").replace(HELD[0], "${").replace(HELD[1], "}")
 
 
 def port(text: str) -> dict[str, Any]:

@@ -117,7 +117,7 @@ def _env_files(environ: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(filter(None, environ.get("COMPOSE_ENV_FILES", "").split(",")))
 
 
-def _variables(source: Source) -> dict[str, str]:
+def _variables(source: Source) -> Mapping[str, str]:
     """Return the variables that say which files and profiles count: the caller's, then those of `.env`."""
     named = source.env_files or _env_files(os.environ)
     folder = project_of(source.files[0]) if source.files else Path.cwd()

@@ -20,7 +20,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.luggage import Luggage
 
 STREAM = "-"
-# A folder with more files becomes a volume.
+# A folder with more entries travels in parts.
 FILES_MAX = 200
 
 
@@ -152,7 +152,7 @@ def read_compose(file: str) -> bytes:
         raise Refusal(
             "unreadable_file",
             f"{file}: {reason}",
-            hint="give the path of a compose file, or - for standard input",
+            hint="give the path of a file that you may read, or - for standard input",
         ) from None
 
 
@@ -161,11 +161,10 @@ def lister(folder: Path) -> Folders:
 
     def inside(name: str) -> Sequence[str]:
         root = folder / Path(name).expanduser()
-        found = []
-        for path in islice(root.rglob("*"), FILES_MAX + 1) if root.is_dir() else ():
-            if path.is_file():
-                found.append(str(path.relative_to(root)))
-        return sorted(found) if len(found) <= FILES_MAX else ()
+        paths = list(islice(root.rglob("*"), FILES_MAX + 1)) if root.is_dir() else []
+        if len(paths) > FILES_MAX:
+            return ()
+        return sorted(str(path.relative_to(root)) for path in paths if path.is_file())
 
     return inside
 
@@ -175,28 +174,30 @@ def reader(folder: Path) -> Files:
     read = contents(folder)
 
     def text(name: str) -> str | None:
-        data = read(name)
         try:
-            return None if data is None else data.decode("utf-8")
-        except UnicodeDecodeError:
-            return None
+            data = read(name)
+            return None if data is None or len(data) > NUMBERS.ensemble_max_bytes else data.decode("utf-8")
+        except (Refusal, UnicodeDecodeError):
+            return None  # the file travels in parts, or the translation says that it cannot
 
     return text
 
 
 def contents(folder: Path) -> Callable[[str], bytes | None]:
-    """Return a function that reads files relative to `folder`, up to the size limit of an ensemble."""
+    """Return a function that reads files relative to `folder`, as `read_compose` does; None for a missing one."""
 
     def read(name: str) -> bytes | None:
         try:
             path = folder / Path(name).expanduser()
-            # Reading a named pipe or a device might never end.
-            if not stat.S_ISREG(path.stat().st_mode):
-                return None
-            with path.open("rb") as stream:
-                data = stream.read(NUMBERS.ensemble_max_bytes + 1)
-            return None if len(data) > NUMBERS.ensemble_max_bytes else data
+            mode = path.stat().st_mode
         except (OSError, ValueError, RuntimeError):
             return None
+        if stat.S_ISFIFO(mode):
+            detail = f"{name} is a named pipe, and reading it might never end"
+            raise Refusal(
+                "unreadable_file", detail, hint="make it a file; --env-file reads a pipe in place of .env"
+            )
+        # A folder .env is often a virtual environment.
+        return read_compose(str(path.absolute())) if stat.S_ISREG(mode) else None
 
     return read

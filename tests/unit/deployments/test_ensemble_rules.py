@@ -413,10 +413,12 @@ def test_server_refuses_placeholders_and_takes_literals():
     assert parsed.required().allocations["a"].execution.params["cmd"] == ["${HOME}"]
 
 
-@pytest.mark.parametrize("mark", ["{$contract}", "{{ name }}", "x-{{name}}"])
-def test_template_marks_are_named(mark):
-    (error,) = parse(json.dumps(changed("metadata", {"k": mark}))).errors
-    assert mark.removeprefix("x-") in error.message
+@pytest.mark.parametrize("mark", ["{$contract}", "{{ name }}", "{{name}}"])
+def test_a_mark_is_named_in_the_place_of_a_value_and_is_text_in_quotes(mark):
+    text = json.dumps(changed("metadata", {"k": mark}))
+    assert parse(text).required().metadata["k"] == mark
+    (error,) = parse(text.replace(f'"{mark}"', mark)).errors
+    assert mark in error.message
 
 
 def test_go_templates_in_commands_are_left_alone():

@@ -589,7 +589,7 @@ services:
         ("services:\n  web:\n    image: a\n    command: 'x \"y'\n", 4, "no command"),
         ("services:\n  a: {image: x, depends_on: [b]}\n  b: {image: x, depends_on: [a]}\n", 2, "cyclic"),
         ("services:\n  a: {extends: b, image: x}\n  b: {extends: a, image: x}\n", 2, "circle"),
-        ("services:\n  a:\n    image: x\n    command: ['{{ name }}']\n", 2, "not filled in"),
+        ("services:\n  a:\n    image: x\n    command: {{ name }}\n", 4, "not filled in"),
         ("services:\n  a: !reset {}\n", 1, "no services"),
         ("services:\n  a: !x {}\n", 2, "tag"),
         ("a: b: c", 1, "not YAML"),

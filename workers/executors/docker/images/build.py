@@ -18,7 +18,7 @@ from typing import Any, Final
 from docker.errors import NotFound
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import DOCKERFILE
+from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.image.rules import ALWAYS, image_of
@@ -104,7 +104,7 @@ class Builder:
         try:
             text = build.get("dockerfile_inline") or context.read(path)
             if text is None:
-                raise Unbuildable("the folder has no such file")
+                raise Unbuildable(f"the folder has no such file of at most {DOCKERFILE_MAX_BYTES >> 10} KiB")
             image = steps.run(text if isinstance(text, str) else text.decode(errors="replace"))
             repository, _, tag = name.rpartition(":")
             with self._engine.errors("naming its image"):

@@ -16,6 +16,8 @@ from dataclasses import dataclass, field
 from difflib import get_close_matches
 from typing import Final
 
+from deployments.ensemble import limits
+
 SCRATCH: Final = "scratch"
 KNOWN: Final = frozenset(
     re.findall(
@@ -140,8 +142,14 @@ def _script(step: Step, rows: Sequence[str], at: int) -> tuple[str, int]:
 def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
     """Return the stages. Add the arguments before the first one to those that are `known`, which FROM can use."""
     stages: list[Stage] = []
+    arguments = 0
     for step in steps_of(text):
+        arguments += len(arguments_of(step)) if step.word == "ARG" else 0
+        if arguments > limits.DOCKERFILE_ARGUMENTS.most:
+            raise step.fault(limits.DOCKERFILE_ARGUMENTS.exceeded)
         if step.word == "FROM":
+            if len(stages) == limits.DOCKERFILE_STAGES.most:
+                raise step.fault(limits.DOCKERFILE_STAGES.exceeded)
             stages.append(_opened(step, stages, known))
         elif stages:
             stages[-1].steps.append(step)
@@ -196,11 +204,11 @@ def needed(stages: Sequence[Stage], target: str) -> list[Stage]:
         found.add(stage.number)
         if isinstance(stage.base, int):
             waiting.append(stage.base)
+        earlier = {name: one.number for one in stages[: stage.number] for name in (one.name, str(one.number))}
         for step in stage.steps:
             if step.word in ("COPY", "RUN"):
-                others = [other[1] for flag in flags_of(step)[0] for other in _OTHER.finditer(flag)]
-                earlier = [numbered(stages[: stage.number], other) for other in others]
-                waiting += [number for number in earlier if number is not None]
+                others = [other[1].lower() for flag in flags_of(step)[0] for other in _OTHER.finditer(flag)]
+                waiting += [earlier[other] for other in others if other in earlier]
     return [stages[number] for number in sorted(found)]
 
 
@@ -224,9 +232,13 @@ def line_of(step: Step, resolve: Resolve) -> str:
     if step.word == "ADD":
         rest = _own_files(step, rest)
     line = " ".join([step.word, *kept, rest]).rstrip()
-    while _GOES_ON.search(line):  # the engine would take the next line for the rest of this one
-        line = line[:-1].rstrip()
-    return line
+    end = len(line)
+    # After one backslash, the engine would take the next line for the rest of this one.
+    while line[end - 1] == "\\" and line[end - 2] != "\\":
+        end -= 1
+        while line[end - 1].isspace():
+            end -= 1
+    return line[:end]
 
 
 def sources_of(lines: Sequence[str]) -> list[str]:
@@ -281,7 +293,7 @@ def _listed(rest: str) -> list[str] | None:
     """Return the words of a JSON list; None for anything else."""
     try:
         found = json.loads(rest)
-    except ValueError:
+    except (ValueError, RecursionError):
         return None
     return found if isinstance(found, list) and all(isinstance(one, str) for one in found) else None
 
@@ -289,9 +301,11 @@ def _listed(rest: str) -> list[str] | None:
 def arguments_of(step: Step) -> list[tuple[str, str | None]]:
     """Return the names behind ARG with their defaults."""
     try:
-        words = shlex.split(step.rest)
-    except ValueError:
-        raise step.fault("a quote is not closed") from None
+        words = limits.shell_words(step.rest)
+    except ValueError as fault:
+        raise step.fault(
+            str(fault) if len(step.rest) > limits.COMMAND.most else "a quote is not closed"
+        ) from None
     parts = [word.partition("=") for word in words]
     return [(name, value if equals else None) for name, equals, value in parts]
 
@@ -321,8 +335,14 @@ def platform_arguments(prefix: str, platform: str) -> dict[str, str]:
 def filled(text: str, known: Mapping[str, str]) -> str:
     """Return a text with the values of its variables. Those without a value are empty."""
 
+    inserted = 0
+
     def value(found: re.Match[str]) -> str:
+        nonlocal inserted
         given = known.get(found[1] or found[2], "")
+        inserted += len(given)
+        if inserted > limits.INSERTED.most:
+            raise Unbuildable(f"{text[:60]}: {limits.INSERTED.exceeded}")
         if found[3] == "+":
             return found[4] if given else ""
         return given or found[4] or ""
@@ -338,6 +358,8 @@ def flags_of(step: Step) -> tuple[list[str], str]:
         if not flag or "\\" in flag:
             raise step.fault("an option without a name, or with a backslash", "write --name=value")
         flags.append(flag)
+        if len(flags) > limits.DOCKERFILE_OPTIONS.most:
+            raise step.fault(limits.DOCKERFILE_OPTIONS.exceeded)
         rest = rest[found.end() :]
     return flags, rest
 
