@@ -61,6 +61,7 @@ class Numbers(BidNumbers):
     public_limit_acquire: int = 4112
     broadcast_limit_allow: int = 1024
     broadcast_limit_acquire: int = 1040
+    broadcasts_at_once: int = 16  # that wait for replies, each in a thread that other messages need too
     topic_default_limit: int = 128
     nonce_purge_s: float = 60.0
     node_row_kept_s: float = 1.0
@@ -135,16 +136,18 @@ class Numbers(BidNumbers):
     files_request_max_bytes: int = 17 * (1 << 20)  # of an upload; messages between sites have 1 MiB
     files_asks_at_once: int = 4  # requests for parts to another site or node
     files_answer_s: float = 30.0  # for one of them
+    uploads_at_once: int = 128  # requests with parts; each may hold 8 MiB
+    git_fetches_at_once: int = 4  # each holds a thread of the web server
     files_lost_s: float = 120.0  # a start waits so long for a site or node that gives no parts
     results_max_bytes: int = 32 * (1 << 30)  # of an allocation
     results_max_count: int = 1_000_000  # files and folders of an allocation
-    results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node; the oldest go first
+    results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node
 
     # Work on other sites. The orchestrator calls its part a share, and the provider calls it a job.
     share_ask_timeout_s: float = 10.0
     share_lease_s: float = 20.0
-    shares_at_once: int = 32
-    reports_at_once: int = 16
+    shares_at_once: int = 64
+    reports_at_once: int = 32
     sites_sweep_s: float = 2.0
     share_commit_tries_max: int = 4
     share_backoff_s: float = 0.25
@@ -203,7 +206,7 @@ class Numbers(BidNumbers):
     deployment_deadline_max_s: float = 86_400.0
     queue_wait_s: float = 86_400.0
     queue_wait_max_s: float = 7 * 86_400.0
-    queue_max: int = 1_000
+    queue_max: int = 2_000
     queue_scan_max: int = 200  # queued deployments that are checked for one that can start before others
     # Pause between two bid requests to other sites for a queued deployment. Later it is a tenth of the waiting time.
     queue_ask_again_s: float = 15.0
@@ -218,8 +221,8 @@ class Numbers(BidNumbers):
     step_lease_s: float = 60.0
     allocation_start_timeout_s: float = 300.0
     allocation_stop_grace_s: float = 10.0
-    starts_at_once: int = 32
-    ends_at_once: int = 16
+    starts_at_once: int = 64
+    ends_at_once: int = 32
     # Time for deployments that a restarted worker finds in these states; 0 means no limit. Committing is quick, but
     # pulling an image may take longer. A silent job may still run on its provider, up to `job_orphaned_s`.
     restore_committing_s: float = 60.0
@@ -280,8 +283,7 @@ class Numbers(BidNumbers):
     sandbox_timeout_s: float = 10.0
     sandbox_watch_s: float = 0.5
     log_max_bytes: int = 64 * (1 << 20)
-    # Kept logs: for how long, for how many attempts of an allocation, and how many bytes on a node. The oldest are
-    # deleted first.
+    # Kept logs: for how long, for how many attempts of an allocation, and how many bytes on a node.
     log_kept_s: float = 30 * 86_400.0
     log_attempts_kept: int = 20
     log_kept_max_bytes: int = 4 * (1 << 30)
@@ -297,8 +299,10 @@ class Numbers(BidNumbers):
     volume_remote_s: float = 30.0  # between two questions to a site about the volumes that it has of this one
     volume_rooted_s: float = 600.0  # for a container that reads folders which this process may not read
     volume_walk_s: float = 1.0  # a measurement of a volume that takes longer continues in its own thread
+    vm_images_max_count: int = 2_000  # names of disk images
+    vm_images_max_bytes: int = 128 * (1 << 30)
+    images_max_bytes: int = 512 * (1 << 30)  # of the container images that are in use on a node
     # Images that the site has pulled: how often it looks at them, and how long it keeps one that nothing uses.
-    vm_images_max_count: int = 1_000  # names of disk images
     image_look_s: float = 60.0
     image_kept_s: float = 14 * 86_400.0
     image_build_s: float = 3_600.0  # for the build of an image on its node
@@ -395,7 +399,9 @@ class Numbers(BidNumbers):
     live_updates_per_s: float = 10.0
     live_publish_timeout_s: float = 2.0
     live_groups_max: int = 200
-    log_followers_max: int = 64
+    live_sockets_max: int = 2_000
+    log_followers_max: int = 128
+    downloads_at_once: int = 128  # of results and long logs; each has a thread
     log_batch_s: float = 0.1
 
     # Terminals inside allocations.
@@ -423,7 +429,7 @@ class Numbers(BidNumbers):
     visit_message_max_bytes: int = 64 * (1 << 20)  # of a WebSocket message from a service
     probe_s: float = 600.0  # a page looks so long for a service that does not listen yet
     probe_answer_s: float = 5.0
-    open_connections_max: int = 4_000
+    open_connections_max: int = 8_000
     open_window_bytes: int = 2 * (1 << 20)  # on the way in each direction of a connection over a WebSocket
 
     # The site's own processes.

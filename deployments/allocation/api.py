@@ -241,7 +241,9 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
         demand_on(identity_of(request), allocation.deployment, EXEC)
         offset = request.query_params.get("offset", "0")
         place = request.query_params.get("file", "")
-        return results_answer(allocation, place, int(offset) if offset.isdecimal() else 0)
+        return results_answer(
+            allocation, identity_of(request), place, int(offset) if offset.isdecimal() else 0
+        )
 
     @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:

@@ -12,6 +12,7 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Holder
 from deployments.allocation.rules.usage import Point, of_granted, rates, series
 from deployments.models import Allocation, AllocationSample
 from deployments.selectors import allocations_visible_to
@@ -104,3 +105,9 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
 
 EMPTY = Point(at=datetime.min)
 TOTALS = ("rx_bytes", "tx_bytes", "read_bytes", "written_bytes")
+
+
+def holder_of(allocation_id: str) -> Holder:
+    """Return for whom an allocation draws on supplies: its owner, and in a job also the person of that site."""
+    found = Allocation.objects.filter(pk=allocation_id).values_list("owner_id", "deployment__person").first()
+    return tuple(filter(None, found or ()))

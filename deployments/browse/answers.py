@@ -62,9 +62,7 @@ def _answer(
     place: Place, chunks: Iterator[bytes], kind: str, name: str, size: int | None = None
 ) -> HttpResponseBase:
     """Stream the chunks. A browser saves them under `name`; without a name it may show them."""
-    response = CheckedStream(
-        Followed(chunks, threading.Event(), placed=False), check=place.refused, content_type=kind
-    )
+    response = CheckedStream(Followed(chunks, threading.Event()), check=place.refused, content_type=kind)
     if size is not None:
         response.headers["Content-Length"] = str(size)
     if name and (disposition := content_disposition_header(True, name)):

@@ -16,6 +16,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.supplies import Supply
 from capabilities.services import audit
 from deployments.browse.rules import CHANGING, told
 from deployments.exec.rules import AUDIT_CHARS, ending, printable
@@ -28,6 +29,12 @@ from node.models import Volume
 # The reason of the audit entry about the end of a session begins so.
 ENDED = "ended: "
 EXEC = "/dms/node/allocation/exec"
+SESSIONS = Supply(
+    "terminals and work on files",
+    "exec_sessions_max",
+    "too_many_sessions",
+    "close a terminal, or try again later",
+)
 
 
 def exec_ask(
@@ -43,7 +50,7 @@ def exec_ask(
     """Create a session in an allocation or a volume, and return it with its ticket. Refusal if too many are open."""
     ticket = secrets.token_urlsafe(32)
     with transaction.atomic():
-        _limit_sessions(owner, now)
+        _limit_sessions(owner, allocation, now)
         session = ExecSession.objects.create(
             allocation=allocation,
             volume=volume,
@@ -86,24 +93,25 @@ def _line(command: Command, owner: Identity, allocation: Allocation) -> str:
     return f"exec by {owner} in {allocation}: {printable(command.argv)}"
 
 
-def _limit_sessions(owner: Identity, now: datetime) -> None:
-    """Refuse another session if the site or the person has the allowed number already. Unused tickets count, too."""
+def _limit_sessions(owner: Identity, allocation: Allocation | None, now: datetime) -> None:
+    """Refuse another session if the person has the allowed number or their part already. Unused tickets count, too."""
     waiting = Q(opened_at=None, expires_at__gt=now)
     seen = Q(opened_at__isnull=False, seen_at__gt=now - timedelta(seconds=NUMBERS.exec_lost_s))
     rows = ExecSession.objects.filter(ended_at=None).filter(waiting | seen)
-    for who, count, limit in (
-        (f"{owner} has", rows.filter(owner=owner).count(), NUMBERS.exec_sessions_per_user_max),
-        ("this site has", rows.count(), NUMBERS.exec_sessions_max),
-    ):
-        if count >= limit:
-            text = f"{who} {count} terminals open, and at most {limit} are allowed"
-            raise Refusal(
-                "too_many_sessions",
-                text,
-                status=429,
-                hint="close a terminal, or try again later",
-                reasons=(Reason("sessions", text, needed="1", available=str(max(0, limit - count))),),
-            )
+    own = of_person = rows.filter(owner=owner)
+    if allocation is not None and allocation.owner_id == owner.pk and allocation.deployment.person:
+        # The owner is another site, and each of its people has the allowed number.
+        of_person = own.filter(allocation__deployment__person=allocation.deployment.person)
+    if (count := of_person.count()) >= (limit := NUMBERS.exec_sessions_per_user_max):
+        text = f"{owner} has {count} terminals open, and at most {limit} are allowed"
+        raise Refusal(
+            SESSIONS.code,
+            f"{text} (DMS_EXEC_SESSIONS_PER_USER_MAX)",
+            status=429,
+            hint=SESSIONS.hint,
+            reasons=(Reason("sessions", text, needed="1", available="0"),),
+        )
+    SESSIONS.demand(own=own.count(), used=rows.count())
 
 
 def exec_begin(ticket: str, identity: Identity) -> ExecSession:

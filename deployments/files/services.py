@@ -8,7 +8,9 @@ from typing import Any
 
 from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.supplies import Supply
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.rules.repository import Repository
@@ -22,6 +24,7 @@ from node.selectors import host_node
 
 # The kind of the lines about results on a timeline.
 RESULTS = "results"
+FETCHES = Supply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
 
 
 def store_of(owner: Identity) -> FileStore:
@@ -47,7 +50,8 @@ def fetch(owner: Identity, repository: Repository) -> Fetched:
     demand_room()
     if OUTSIDE.repository is None:
         raise Refusal("files_unavailable", "this process cannot fetch repositories", status=503)
-    return OUTSIDE.repository(owner.did, repository)
+    with FETCHES.held((owner.pk,), wait_s=NUMBERS.files_answer_s):
+        return OUTSIDE.repository(owner.did, repository)
 
 
 def results_source() -> ResultSource:

@@ -10,10 +10,11 @@ from pathlib import Path
 
 from django.http import HttpResponseBase
 
+from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.exec.services import EXEC
 from deployments.files.services import results_left, results_source
-from deployments.logs.views import Followed, safe_name
+from deployments.logs.views import DOWNLOADS, Followed, safe_name
 from deployments.models import Allocation
 from deployments.outside import ResultSource
 from deployments.rules import states
@@ -22,7 +23,7 @@ from deployments.sharing.checks import CheckedStream, allocation_refused
 CHUNK_BYTES = 1 << 20
 
 
-def results_answer(allocation: Allocation, place: str, offset: int) -> HttpResponseBase:
+def results_answer(allocation: Allocation, identity: Identity, place: str, offset: int) -> HttpResponseBase:
     """Return the tar archive with the results. Raise Refusal if it is not here, with the reason.
 
     With a `place`, it has only this file or folder: an absolute path, or a path as the ensemble writes it. Otherwise it
@@ -42,7 +43,7 @@ def results_answer(allocation: Allocation, place: str, offset: int) -> HttpRespo
     status = path.stat()
     read = _part(source, path, _absolute(allocation, place)) if place else _read(path, offset)
     response = CheckedStream(
-        Followed(read, threading.Event(), placed=False),
+        Followed(read, threading.Event(), DOWNLOADS.take((identity.pk,))),
         check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
         content_type="application/x-tar",
     )

@@ -5,8 +5,8 @@ They are the same for its orchestrator on another site and for the people of thi
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Mapping
+from contextlib import ExitStack, suppress
 from datetime import datetime
 from typing import Any
 
@@ -14,6 +14,7 @@ from django.db.models import OuterRef, QuerySet, Subquery
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from deployments.allocation.rules import health
 from deployments.allocation.selectors import FIELDS
 from deployments.logs.rules.cursor import Cursor, pack
@@ -22,7 +23,7 @@ from deployments.outside import OUTSIDE
 from deployments.remote import messages
 
 # Each request that waits occupies one of the mailbox's few workers, so their number is limited.
-_waiting = threading.BoundedSemaphore(NUMBERS.stream_waits_at_once)
+WAITS = Supply("requests that wait for log lines", "stream_waits_at_once", "busy", "ask again")
 
 
 def log_part(allocation: Allocation, request: messages.LogPartRequest) -> messages.LogPart:
@@ -31,8 +32,12 @@ def log_part(allocation: Allocation, request: messages.LogPartRequest) -> messag
     if source is None:
         raise Refusal("logs_unavailable", "this process cannot read logs", status=503)
     most, cursor = min(request.max_bytes, NUMBERS.stream_part_text_bytes), Cursor.parse(request.cursor)
-    waits = request.follow and _waiting.acquire(blocking=False)
-    try:
+    waits = False
+    with ExitStack() as stack:
+        if request.follow:
+            with suppress(Refusal):  # then the answer comes at once
+                stack.enter_context(WAITS.held((allocation.owner_id,)))
+                waits = True
         while True:
             stand = Cursor.parse(request.cursor)
             wait_s = NUMBERS.stream_wait_s if waits else NUMBERS.stream_gather_s * 2
@@ -43,9 +48,6 @@ def log_part(allocation: Allocation, request: messages.LogPartRequest) -> messag
                 break
             # This text hardly compresses: read less of it, or it would not fit into a message.
             most = min(most, sum(len(piece[2]) for piece in part.pieces)) // 2
-    finally:
-        if waits:
-            _waiting.release()
     attempts = [] if request.cursor else source.attempts(allocation.pk)
     return messages.LogPart(data=data, cursor=str(cursor), eof=part.end, attempts=attempts, waited=waits)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
+import weakref
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
@@ -16,8 +17,8 @@ from django.http import HttpResponse, HttpResponseBase
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Release, Supply
 from capabilities.services import authorize
 from deployments.logs.rules import frames
 from deployments.logs.rules.query import LogQuery, download, from_params
@@ -32,7 +33,13 @@ AT_ONCE_BYTES = 1 << 20
 GZIP_WINDOW = 31
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
 
-_places = threading.BoundedSemaphore(NUMBERS.log_followers_max)
+FOLLOWERS = Supply(
+    "followed logs",
+    "log_followers_max",
+    "too_many_followers",
+    "read the log without follow, or try again later",
+)
+DOWNLOADS = Supply("downloads", "downloads_at_once", "too_many_downloads", "try again when one has ended")
 
 
 def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]) -> HttpResponseBase:
@@ -52,7 +59,7 @@ def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]
         chunks = OUTSIDE.logs.read(allocation.pk, query, stopped=stopped.is_set)
     if how.gzip:
         chunks = gzipped(chunks)
-    response = _followed(chunks, stopped, check) if query.follow else _whole(chunks, stopped, check)
+    response = (_followed if query.follow else _whole)(chunks, stopped, check, identity)
     if how.gzip:
         response.headers["Content-Type"] = "application/gzip"
     if how.frames:
@@ -108,7 +115,9 @@ def gzipped(chunks: Iterator[bytes]) -> Iterator[bytes]:
     yield packer.flush()
 
 
-def _whole(chunks: Iterator[bytes], stopped: threading.Event, check: Check) -> HttpResponseBase:
+def _whole(
+    chunks: Iterator[bytes], stopped: threading.Event, check: Check, identity: Identity
+) -> HttpResponseBase:
     """Return a short log as one response, and a long one as a stream."""
     first: list[bytes] = []
     size = 0
@@ -118,20 +127,18 @@ def _whole(chunks: Iterator[bytes], stopped: threading.Event, check: Check) -> H
         if size > AT_ONCE_BYTES:
             rest = chain(iter([b"".join(first)]), chunks)
             return CheckedStream(
-                Followed(rest, stopped, placed=False), check=check, content_type=CONTENT_TYPE
+                Followed(rest, stopped, DOWNLOADS.take((identity.pk,))),
+                check=check,
+                content_type=CONTENT_TYPE,
             )
     return HttpResponse(b"".join(first), content_type=CONTENT_TYPE)
 
 
-def _followed(chunks: Iterator[bytes], stopped: threading.Event, check: Check) -> HttpResponseBase:
-    if not _places.acquire(blocking=False):
-        raise Refusal(
-            "too_many_followers",
-            f"{NUMBERS.log_followers_max} logs are being followed already, which is the limit",
-            status=429,
-            hint="read the log without follow, or try again later",
-        )
-    response = CheckedStream(Followed(chunks, stopped), check=check, content_type=CONTENT_TYPE)
+def _followed(
+    chunks: Iterator[bytes], stopped: threading.Event, check: Check, identity: Identity
+) -> HttpResponseBase:
+    followed = Followed(chunks, stopped, FOLLOWERS.take((identity.pk,)))
+    response = CheckedStream(followed, check=check, content_type=CONTENT_TYPE)
     response.headers["Cache-Control"] = "no-store"
     response.headers["X-Accel-Buffering"] = "no"
     return response
@@ -143,9 +150,13 @@ class Followed:
     When the client disconnects, Django closes the response and this object, and `stopped` ends the reading.
     """
 
-    def __init__(self, chunks: Iterator[bytes], stopped: threading.Event, *, placed: bool = True) -> None:
+    def __init__(
+        self, chunks: Iterator[bytes], stopped: threading.Event, release: Release = lambda: None
+    ) -> None:
+        """`release` gives its place in a supply back."""
         self._chunks = chunks
-        self._placed = placed
+        # Nobody closes a response whose client has left while the view was still making it.
+        self._release = weakref.finalize(self, release)
         self._stopped = stopped
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="log")
 
@@ -164,15 +175,14 @@ class Followed:
         return chunk
 
     def close(self) -> None:
-        """End the reading and free its place among the followers. A second call does nothing."""
+        """End the reading and give its place back. A second call does nothing."""
         if self._stopped.is_set():
             return
         self._stopped.set()
         # This runs in the reading thread, so a read that is in progress ends first.
         self._thread.submit(self._end)
         self._thread.shutdown(wait=False)
-        if self._placed:
-            _places.release()
+        self._release()
 
     def _end(self) -> None:
         close = getattr(self._chunks, "close", None)

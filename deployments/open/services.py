@@ -14,12 +14,16 @@ from django.core import signing
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from deployments.models import Allocation
 from deployments.remote.services.routing import path_at
 from deployments.sharing.checks import allocation_refused
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
+CONNECTIONS = Supply(
+    "connections to ports", "open_connections_max", "too_many_connections", "close some of them"
+)
 
 
 @dataclass(frozen=True, slots=True)

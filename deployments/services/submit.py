@@ -130,7 +130,7 @@ def deployment_submit(
     seconds = deadline_seconds(deadline_s)
     wait_s = _queue_seconds(queue_s) if queue else None
     if queue:
-        refuse_full(node)
+        refuse_full(node, owner)
     if max_runtime_s is not None:
         asked_ns = max(1, int(max_runtime_s * 10**9))
         config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))

@@ -7,12 +7,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from django.db import IntegrityError, transaction
+from django.db.models import Sum
 
 from capabilities.models import Identity
 from capabilities.people.naming import called
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
+from capabilities.rules.supplies import Supply
 from capabilities.services import sees_all
 from deployments.ensemble.members.container import BUNDLE, CHECKSUM, FILES, URL
 from deployments.ensemble.members.machine import DISKS, IMAGE, PLACE, disk_place
@@ -20,22 +21,26 @@ from deployments.ensemble.model import Ensemble
 from deployments.files.rules.entries import FILE
 from deployments.files.services import shared_store, store_of
 from deployments.vm.models import VmImage
+from node.machine.rules.quantities import show_bytes
 
 VM: Final = "vm"
+_HINT: Final = f"{DMS} vm image delete NAME deletes one"
+NAMES = Supply("disk images", "vm_images_max_count", "too_many", _HINT, status=409)
+ROOM = Supply(
+    "room for disk images", "vm_images_max_bytes", "images_full", _HINT, status=409, shown=show_bytes
+)
 
 
 def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: str) -> VmImage:
     """Store a name for an uploaded file, or for a file from the web. Raise Refusal if the owner has it already."""
-    most = NUMBERS.vm_images_max_count
-    if VmImage.objects.count() >= most:
-        detail = f"this site keeps at most {most} disk images"
-        raise Refusal("too_many", detail, status=409, hint=f"{DMS} vm image delete NAME deletes one")
+    NAMES.demand(own=VmImage.objects.filter(owner=owner).count(), used=VmImage.objects.count())
     row = VmImage(owner=owner, name=name, url=url, checksum=checksum, bundle=bundle)
     if bundle:
         found = store_of(owner).complete(bundle)
         if found.type != FILE:
             raise Refusal("invalid_request", "Bundle: this is a folder, not a disk image", status=422)
         row.size_bytes = found.size
+        demand_disk_room(row, found.size)
         shared_store().take(store_of(owner).root, bundle)
     else:
         row.state = VmImage.State.FETCHING
@@ -50,6 +55,13 @@ def image_add(*, owner: Identity, name: str, url: str, checksum: str, bundle: st
             hint=f"choose another name, or delete it first: {DMS} vm image delete {name}",
         ) from None
     return row
+
+
+def demand_disk_room(row: VmImage, size_bytes: int) -> None:
+    """Raise Refusal if an image of this size is more than its owner's part of the room for disk images."""
+    others = VmImage.objects.exclude(pk=row.pk).order_by()
+    held = dict(others.values_list("owner_id").annotate(sum=Sum("size_bytes")))
+    ROOM.demand(own=held.get(row.owner_id, 0), used=sum(held.values()), wanted=size_bytes)
 
 
 def image_delete(identity: Identity, name: str) -> VmImage:

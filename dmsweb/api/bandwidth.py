@@ -6,10 +6,13 @@ import json
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from dmsweb.api.limits import Application, Receive, Scope, Send, in_time
-from node.actors.rules.limits import rate_limit_exceeded
+from node.actors.rules.limits import address_key
 
 PATH = "/api/v1/actor/width"
+MEASUREMENTS = Supply("measurements", "widths_at_once", "rate_limit_exceeded", "try again soon")
 
 
 class Widths:
@@ -18,22 +21,18 @@ class Widths:
     def __init__(self, application: Application, within_s: float = NUMBERS.request_body_timeout_s) -> None:
         self._application = application
         self._within_s = within_s
-        self._active = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer a measurement, or pass the request on."""
         if scope["type"] != "http" or scope["path"] != PATH or scope["method"] != "POST":
             await self._application(scope, receive, send)
             return
-        if self._active >= NUMBERS.widths_at_once:
-            refusal = rate_limit_exceeded("measurements", self._active, NUMBERS.widths_at_once)
+        try:
+            with MEASUREMENTS.held((address_key((scope.get("client") or ("",))[0]),)):
+                count = await in_time(_count(receive), self._within_s)
+        except Refusal as refusal:
             await _said(send, refusal.status, refusal.problem(), b"application/problem+json")
             return
-        self._active += 1
-        try:
-            count = await in_time(_count(receive), self._within_s)
-        finally:
-            self._active -= 1
         if count is not None:
             await _said(send, 200, {"bytes": count}, b"application/json")
 

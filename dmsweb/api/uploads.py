@@ -28,6 +28,7 @@ from rest_framework.request import Request
 from capabilities.caller import address_of, identity_of, source_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from deployments.files.rules.bundle import ASKED_MAX
 from deployments.files.rules.entries import PART_BYTES
 from deployments.files.services import store_of
@@ -47,6 +48,7 @@ KIND = b"application/octet-stream"
 THREADS = 8
 # So much of a request goes to a thread at once. To wake one for each part costs as much as storing the part.
 BATCH_BYTES = 8 * PART_BYTES
+UPLOADS = Supply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
 
 
 class Uploads:
@@ -77,9 +79,10 @@ class Uploads:
         try:
             who, store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
-            async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
-                async for batch in _batches(parts(heard)):
-                    names += await loop.run_in_executor(self._threads, store.add_all, batch)
+            with UPLOADS.held((who.identity.pk,)):
+                async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
+                    async for batch in _batches(parts(heard)):
+                        names += await loop.run_in_executor(self._threads, store.add_all, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.of(error)
             with suppress(BodyRefused):

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import os
+import resource
 import socket
 from contextlib import suppress
 from types import FrameType
@@ -18,6 +19,7 @@ from dmsweb.home import Home
 
 GRACE_S = 3
 TICK_S = 1.0
+FILES = 65_536
 
 
 class Server(uvicorn.Server):
@@ -40,8 +42,17 @@ class Server(uvicorn.Server):
             self._loop.call_soon_threadsafe(self._signalled.set)
 
 
+def allow_files() -> None:
+    """Raise the limit of open files. With the usual 1,024, one person's part of the connections would take them all."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = FILES if hard == resource.RLIM_INFINITY else min(FILES, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
 def main() -> None:
     """Serve until a signal stops the process. Open requests then get GRACE_S seconds, and WebSockets close."""
+    allow_files()
     public = bool(os.environ.get("DMS_PUBLIC_URL"))
     config = uvicorn.Config(
         "dmsweb.asgi:application",

@@ -16,6 +16,7 @@ from django.template.loader import render_to_string
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.open.services import CONNECTIONS
 from deployments.open.visits import visit_enter
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
@@ -38,6 +39,7 @@ TITLES = {
     "not_found": "Not found",
     "not_authorized": "Not allowed",
     "from_elsewhere": "Refused",
+    "too_many_connections": "Too many connections",
     "ticket_spent": "This link has expired",
 }
 
@@ -98,7 +100,8 @@ class Request:
         client = self.scope.get("client") or ("", 0)
         headers = to_service(self.headers, client=client[0], scheme=self.scheme)
         work = carry if self.socket else exchange
-        await work(target, self.scope, headers, self.receive, self.send, GATE.watched(key))
+        with CONNECTIONS.held(target.holder(client[0])):
+            await work(target, self.scope, headers, self.receive, self.send, GATE.watched(key))
 
     async def _own(self) -> None:
         """Let a browser in that comes from the site with a ticket, or with a link that its owner has passed on."""

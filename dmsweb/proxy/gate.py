@@ -22,6 +22,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Holder
 from deployments.models import Access
 from deployments.open.publishing import open_to_all
 from deployments.open.selectors import access_at, addresses
@@ -29,6 +30,7 @@ from deployments.open.services import Ticket, open_refused
 from deployments.open.visits import allocation_at, visit_of
 from dmsweb.sockets.access import Entrance
 from dmsweb.sockets.watch import watched
+from node.actors.rules.limits import address_key
 from node.pages.live import account_group
 
 logger = logging.getLogger(__name__)
@@ -41,13 +43,24 @@ _threads = ThreadPoolExecutor(4, thread_name_prefix="visit")
 class Target:
     """The port to which a request goes. `attempt` changes when the allocation restarts.
 
-    `public`: everybody may open it, so a request of any page may pass.
+    `public`: everybody may open it, so a request of any page may pass. `visitor` is the person who has come, if
+    they are logged in.
     """
 
     allocation: str
     attempt: str
     port: int
     public: bool = False
+    owner: int = 0
+    visitor: int = field(default=0, compare=False)
+
+    def holder(self, address: str) -> Holder:
+        """Return for whom a connection from this IP address counts. Strangers share one part for each publisher."""
+        return (
+            (self.visitor,)
+            if self.visitor
+            else (("visitors", self.owner), self.allocation, address_key(address))
+        )
 
 
 class NotEntered(Exception):
@@ -154,7 +167,7 @@ def _checked(key: Key) -> Kept:
         address = addresses().filter(name=key.name).first()
         if address is None:
             raise Refusal("not_found", "There is no service of this name.", status=404)
-        identity = address.owner
+        identity, visit = address.owner, None
         people += [identity, address.published_by or identity]
         allocation = allocation_at(address)
         # The next version has no allocation while it waits for its place.
@@ -179,6 +192,8 @@ def _checked(key: Key) -> Kept:
             allocation.execution_id,
             address.port,
             public=access_at(address, meant) == Access.EVERYBODY,
+            owner=address.owner_id,
+            visitor=visit.identity_id if visit else 0,
         )
     except (NotEntered, Refusal) as fault:
         result = fault

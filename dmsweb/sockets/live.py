@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from contextlib import ExitStack
 from typing import Any
 
 from channels.db import database_sync_to_async
@@ -12,12 +14,16 @@ from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from capabilities.services import sees_all
 from deployments.bids.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched
 from node.selectors import nodes_visible_to
+
+logger = logging.getLogger(__name__)
+PAGES = Supply("pages with live updates", "live_sockets_max", "too_many_pages", "close some of them")
 
 
 def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
@@ -50,12 +56,23 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
     {"changed": [group]}.
     """
 
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        """Run the socket, and give its place back however it ends."""
+        with ExitStack() as self.held:
+            await super().__call__(scope, receive, send)
+
     async def connect(self) -> None:
         """Accept people who are logged in; refuse others before the handshake ends."""
         self.groups_held: set[str] = set()
         self.holding = asyncio.Lock()
         who = await database_sync_to_async(entrance)(self.scope)
         if who is None:
+            await self.close()
+            return
+        try:
+            self.held.enter_context(PAGES.held((who.identity.pk,)))
+        except Refusal as refusal:
+            logger.warning("%s: %s", who.identity, refusal.detail)
             await self.close()
             return
         self.who = who

@@ -18,7 +18,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules.query import LogQuery, from_params
-from deployments.logs.views import log_check
+from deployments.logs.views import FOLLOWERS, log_check
 from deployments.outside import OUTSIDE
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched, look_at
@@ -31,7 +31,6 @@ BATCH_BYTES = 65_536
 REFUSED_BUSY = 4429
 
 _readers = ThreadPoolExecutor(NUMBERS.log_followers_max, thread_name_prefix="log-follower")
-_free = threading.BoundedSemaphore(NUMBERS.log_followers_max)
 
 
 def wanted(params: dict[str, str]) -> LogQuery:
@@ -66,14 +65,17 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             return
         await self.accept()
         self.watch(who, look)
-        if not _free.acquire(blocking=False):
-            limit = NUMBERS.log_followers_max
-            await self.send_json(
-                {"end": True, "problem": f"{limit} logs are being followed already; try again later"}
-            )
+        try:
+            release = FOLLOWERS.take((who.identity.pk,))
+        except Refusal as refusal:
+            await self.send_json({"end": True, "problem": refusal.told})
             await self.close(REFUSED_BUSY)
             return
-        self.sender = asyncio.create_task(self._follow())
+        queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE_CHUNKS)
+        loop = asyncio.get_running_loop()
+        reading = _readers.submit(self._read, loop, queue)
+        reading.add_done_callback(lambda _: release())
+        self.sender = asyncio.create_task(self._follow(queue, asyncio.wrap_future(reading)))
 
     def stop(self) -> None:
         """Stop reading and sending."""
@@ -81,12 +83,8 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         if self.sender is not None:
             self.sender.cancel()
 
-    async def _follow(self) -> None:
-        """Start the reading thread, send its output, and close the socket when the log ends."""
-        queue: asyncio.Queue[bytes | None] = asyncio.Queue(QUEUE_CHUNKS)
-        loop = asyncio.get_running_loop()
-        reading = loop.run_in_executor(_readers, self._read, loop, queue)
-        reading.add_done_callback(lambda _: _free.release())
+    async def _follow(self, queue: asyncio.Queue[bytes | None], reading: asyncio.Future[str]) -> None:
+        """Send the output of the reading thread, and close the socket when the log ends."""
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         try:
             more = True

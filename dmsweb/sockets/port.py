@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 
 from channels.db import database_sync_to_async
@@ -17,7 +17,9 @@ from channels.generic.websocket import AsyncWebsocketConsumer
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.open.services import Ticket, open_refused, ticket_read
+from capabilities.rules.supplies import Holder
+from deployments.allocation.selectors import holder_of
+from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
 from deployments.outside import OUTSIDE, Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
@@ -32,7 +34,6 @@ SCHEME = b"ticket "
 class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
     """The socket of one connection. It closes when the connection, the login or the right ends."""
 
-    open_now = 0
     lapsed = False
 
     async def connect(self) -> None:
@@ -47,18 +48,26 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.close()
             return
         await self.accept()
-        try:
-            self.ticket = self.given_ticket()
-            if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
-                raise refusal
-            streams = await self._connected()
-        except Refusal as refusal:
-            await self.send(text_data=json.dumps({"error": refusal.problem()}))
-            await self.close(REFUSED)
-            return
-        self.watch(who, look_at(who, self._refused))
-        await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
-        self.carrying = asyncio.create_task(self._carry(streams))
+        with ExitStack() as held:
+            try:
+                self.ticket = self.given_ticket()
+                if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
+                    raise refusal
+                held.enter_context(CONNECTIONS.held(await self.holder()))
+                streams = await self._connected()
+            except Refusal as refusal:
+                await self.send(text_data=json.dumps({"error": refusal.problem()}))
+                await self.close(REFUSED)
+                return
+            self.watch(who, look_at(who, self._refused))
+            await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
+            self.carrying = asyncio.create_task(self._carry(streams))
+            kept = held.pop_all()
+            self.carrying.add_done_callback(lambda _: kept.close())
+
+    async def holder(self) -> Holder:
+        """Return for whom the connection counts."""
+        return (self.ticket.identity,)
 
     def who_comes(self) -> Entrance | SiteEntrance | None:
         """Return the access of the client that opened the socket."""
@@ -71,9 +80,6 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
     async def _connected(self) -> Streams:
         if OUTSIDE.connections is None:
             raise Refusal("open_unavailable", "this process cannot connect to allocations", status=503)
-        if PortConsumer.open_now >= NUMBERS.open_connections_max:
-            text = f"this site carries {PortConsumer.open_now} connections to allocations, and no more are allowed"
-            raise Refusal("too_many_connections", text, status=429, hint="close some of them")
         protocol = Unconnected()
         try:
             transport, _ = await OUTSIDE.connections.open(
@@ -85,13 +91,11 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
 
     async def _carry(self, allocation: Streams) -> None:
         """Copy between the socket and the allocation until the connection ends."""
-        PortConsumer.open_now += 1
         try:
             client = Unconnected()
             transport = CarriedTransport(Messages(self), client, NUMBERS.open_window_bytes)
             await splice(allocation, client.streams(transport))
         finally:
-            PortConsumer.open_now -= 1
             allocation.writer.close()
 
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
@@ -157,3 +161,8 @@ class SitePortConsumer(PortConsumer):
         if found[: len(SCHEME)].lower() != SCHEME:
             raise Refusal("ticket_spent", "there is no ticket", status=403)
         return ticket_read(found[len(SCHEME) :].decode("latin-1").strip())
+
+    async def holder(self) -> Holder:
+        """Return the site, and its person who has the job."""
+        found: Holder = await database_sync_to_async(holder_of)(self.ticket.allocation)
+        return found

@@ -42,7 +42,7 @@ from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.envelope import Envelope, Payload, compose
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.inboxes import REPLY_TO, Replies, routed
-from node.actors.rules.limits import Caller, Patience, rate_limit_exceeded
+from node.actors.rules.limits import PUBLIC, Caller, Patience, address_key, rate_limit_exceeded
 from node.actors.rules.mailbox import Mailbox
 from node.logger.rules import context
 from node.models import Node
@@ -311,7 +311,11 @@ class Actor:
             given = {} if payload is None else payload
             return run(entry, call, given, admitted.decision, topic).wire()
 
-        future = self.mailbox.put(work)
+        # Anybody can make up keys, so all messages that need no right share one part.
+        anybody = bool(topic) or entry.path.startswith(PUBLIC)
+        future = self.mailbox.put(
+            work, (PUBLIC, address_key(caller.address)) if anybody else (admitted.invoker.did,)
+        )
         # Some messages expire only after hours. No connection waits that long for a handler that is stuck.
         left_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
         try:

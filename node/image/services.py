@@ -15,13 +15,23 @@ from capabilities.models import Identity
 from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from node.image.models import Image
+from node.machine.rules.quantities import show_bytes
 from node.machine.signals import freed
 from node.models import Node
 from node.pages.live import changed
 from node.volume.people import keeper_parts
 
 State = Image.State
+
+IMAGES = Supply(
+    "images in use on the node",
+    "images_max_bytes",
+    "images_full",
+    "shut down a deployment whose image is large",
+    shown=show_bytes,
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +96,13 @@ def images_held(node: Node) -> tuple[int, int]:
 def _held(node_id: UUID) -> QuerySet[Image, tuple[bool, int]]:
     rows = Image.objects.filter(node=node_id, brought=True, state=State.HERE).order_by()
     return rows.values_list("busy").annotate(sum=Sum("counted_bytes"))
+
+
+def demand_image_room(node: Node, owner_id: int | None, size_bytes: int) -> None:
+    """Raise Refusal if another image is more than the owner's part. Unused images do not count: they give way."""
+    rows = Image.objects.filter(node=node, brought=True, state=State.HERE, busy=True).order_by()
+    held = dict(rows.values_list("owner_id").annotate(sum=Sum("counted_bytes")))
+    IMAGES.demand(own=held.get(owner_id, 0), used=sum(held.values()), wanted=size_bytes)
 
 
 def image_pull_ask(node: Node, owner: Identity, name: str) -> Image:

@@ -194,7 +194,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
         allowances=allowances,
         of_other_site=bool(allocation.deployment.site),
         for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
-        too_large=partial(full_for, allocation.node),
+        too_large=partial(full_for, allocation.node, allocation.owner_id),
         progress=progress,
         cancelled=cancelled,
     )

@@ -9,6 +9,7 @@ import asyncio
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from weakref import WeakValueDictionary
 
 from websockets.asyncio.client import connect
 from websockets.exceptions import InvalidHandshake, InvalidStatus, InvalidURI
@@ -41,6 +42,7 @@ class Way:
 
 
 _ways: dict[tuple[str, int], Way] = {}
+_turns: WeakValueDictionary[object, asyncio.Lock] = WeakValueDictionary()
 
 
 async def connect_at_site(
@@ -57,11 +59,27 @@ async def connect_at_site(
             if fault.code not in ("ticket_spent", "unreachable"):
                 raise
     _ways.pop(key, None)
-    way = await in_thread(lambda: _ask(allocation, port))
-    while len(_ways) >= TICKETS_MAX:
-        _ways.pop(next(iter(_ways)))
-    _ways[key] = way
+    way = await _way_anew(allocation, port)
     return await _connected(way, factory)
+
+
+async def _way_anew(allocation: Allocation, port: int) -> Way:
+    """Get a ticket. A node is asked for one at a time: a silent one would else hold the threads of all connections."""
+    key, turn = (allocation.pk, port), _turns.setdefault(allocation.node_id, asyncio.Lock())
+    try:
+        await asyncio.wait_for(turn.acquire(), NUMBERS.open_timeout_s)
+    except TimeoutError:
+        raise Unopened("unreachable", "the other site has not answered earlier requests yet") from None
+    try:
+        if key in _ways:
+            return _ways[key]
+        way = await in_thread(lambda: _ask(allocation, port))
+        while len(_ways) >= TICKETS_MAX:
+            _ways.pop(next(iter(_ways)))
+        _ways[key] = way
+        return way
+    finally:
+        turn.release()
 
 
 def _ask(allocation: Allocation, port: int) -> Way:

@@ -35,14 +35,23 @@ def downloaded(
     say: Callable[[str], None] = lambda text: None,
     stopped: Callable[[], bool] = lambda: False,
     too_large: Callable[[int], str] = lambda bytes_: "",
+    demand: Callable[[int], None] = lambda bytes_: None,
 ) -> Path:
-    """Return the file with this checksum, from `url` if it is not here yet. Raise Refusal if that is impossible."""
+    """Return the file with this checksum, from `url` if it is not here yet. Raise Refusal if that is impossible.
+
+    `too_large` says why so many more bytes have no room. `demand` raises Refusal if the file may not have this size.
+    """
+
+    def room(size: int, have: int) -> None:
+        demand(size)
+        _demand_room(size, have, too_large)
+
     place = store.web / checksum.replace(":", "-")
     place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with _alone(place, say, stopped):
         if not place.exists():
             part = place.with_name(f"{place.name}.part")
-            _whole(url, part, say, stopped, too_large)
+            _whole(url, part, say, stopped, room)
             say("checking the checksum")
             _demand(checksum, part, url)
             part.chmod(0o644)  # QEMU and the users of containers are others than the site
@@ -74,14 +83,14 @@ def _whole(
     part: Path,
     say: Callable[[str], None],
     stopped: Callable[[], bool],
-    too_large: Callable[[int], str],
+    room: Callable[[int, int], None],
 ) -> None:
     """Download until the file is complete. A server that does not answer is asked again for a while."""
     until = time.monotonic() + NUMBERS.files_lost_s
     while True:
         before = _size(part)
         try:
-            if _more(url, part, say, stopped, too_large):
+            if _more(url, part, say, stopped, room):
                 return
             fault = ""
         except FAULTS as error:
@@ -100,7 +109,7 @@ def _more(
     part: Path,
     say: Callable[[str], None],
     stopped: Callable[[], bool],
-    too_large: Callable[[int], str],
+    room: Callable[[int, int], None],
 ) -> bool:
     """Download what is missing. Return False if the server must be asked again."""
     have = _size(part)
@@ -121,7 +130,7 @@ def _more(
             have = 0
         length = header(answer, "content-length")
         total = have + int(length) if length.isdecimal() else 0
-        _demand_room(total, have, too_large)
+        room(total, have)
         with part.open("ab" if have else "wb") as file:
             told = time.monotonic()
             for chunk in answer.iter_stream():
@@ -130,9 +139,9 @@ def _more(
                 if time.monotonic() - told > PAUSE_S:
                     told = time.monotonic()
                     _demand_wanted(stopped)
-                    _demand_room(have, have, too_large)
+                    room(have, have)
                     say(f"downloading: {have >> 20} of {total >> 20 or '?'} MiB")
-    _demand_room(have, have, too_large)
+    room(have, have)
     return True
 
 

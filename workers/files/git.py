@@ -10,7 +10,6 @@ import os
 import re
 import subprocess
 import tempfile
-import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,8 +30,6 @@ SERVICE: Final = "git-upload-pack"
 COMMIT: Final = re.compile(r"[0-9a-f]{40}", re.ASCII)
 # The answer is a list of lines, each after its length in four hex digits. 0000 ends a list.
 HEAD, END, DATA, FAULT = 4, b"0000", 1, 3
-# So many repositories are fetched at a time; each holds a thread of the web server.
-AT_ONCE = threading.BoundedSemaphore(2)
 MODES: Final = {"100644": 0o644, "100664": 0o644, "100755": 0o755}
 # Settings of the machine and of its users do not count, and nothing is fetched later.
 SHIELDED: Final = {
@@ -55,8 +52,6 @@ class Fetched:
 
 def fetched(store: Store, repository: Repository) -> Fetched:
     """Store the files that `repository` names. Raise Refusal if the server does not give them."""
-    if not AT_ONCE.acquire(timeout=NUMBERS.files_answer_s):
-        raise Refusal("busy", "other repositories are being fetched", status=503, hint="try again soon")
     try:
         commit = _commit(repository)
         with tempfile.TemporaryDirectory(prefix="dms-git-") as folder:
@@ -68,8 +63,6 @@ def fetched(store: Store, repository: Repository) -> Fetched:
             return _stored(store, git, repository, commit)
     except (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError) as fault:
         raise _failed(repository, str(fault) or type(fault).__name__) from fault
-    finally:
-        AT_ONCE.release()
 
 
 def _commit(repository: Repository) -> str:

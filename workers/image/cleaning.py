@@ -19,6 +19,7 @@ from deployments.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
 from node.image.services import (
     Found,
+    demand_image_room,
     image_kept,
     images_found,
     pull_ended,
@@ -63,7 +64,7 @@ def turn(node: Node, lacking: int = 0) -> int:
     state = (node.executors or {}).get("docker") or {}
     for row in pulls_open(node):
         if stock is not None and state.get("available"):
-            PULLS.take(row.pk, functools.partial(_pull, node, stock, row))
+            PULLS.take(row.pk, functools.partial(_pull, node, stock, row), (row.owner_id,))
         else:
             pull_ended(row, f"{node.name} has no container engine: {state.get('detail') or 'none was found'}")
     if stock is None or not state.get("available"):
@@ -192,7 +193,7 @@ def _pull(node: Node, stock: Stock, row: Image) -> None:
         ram_bytes=0,
         disk_bytes=0,
         work_dir=settings.DMS_HOME.path("work"),
-        too_large=functools.partial(full_for, node),
+        too_large=functools.partial(full_for, node, row.owner_id),
         progress=told,
         cancelled=lambda: not live,
     )
@@ -221,11 +222,15 @@ def with_room(node: Node, work: Callable[[], Result]) -> Result:
     return work()
 
 
-def full_for(node: Node, least_bytes: int) -> str:
-    """Return why an image of at least so many bytes has no room on the node; an empty text if it fits.
+def full_for(node: Node, owner_id: int | None, least_bytes: int) -> str:
+    """Return why an image of at least so many bytes has no room on the node, or in its owner's part; else "".
 
     The room of unused images counts as free.
     """
+    try:
+        demand_image_room(node, owner_id, least_bytes)
+    except Refusal as refusal:
+        return refusal.told
     free = free_now(node, {})
     if free is None or least_bytes <= free[0].free.disk_bytes:
         return ""

@@ -9,6 +9,7 @@ from django.conf import settings
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import VmImage
+from deployments.vm.services import demand_disk_room
 from node.models import Node
 from workers.files.downloads import downloaded
 from workers.files.store import Store
@@ -20,7 +21,7 @@ TOLD_S = 2.0
 def fetch_named(node: Node) -> None:
     """Start the downloads that have not ended. One that was interrupted continues."""
     for row in VmImage.objects.filter(state=VmImage.State.FETCHING):
-        PULLS.take(f"vm-{row.pk}", partial(_fetch, node, row))
+        PULLS.take(f"vm-{row.pk}", partial(_fetch, node, row), (row.owner_id,))
 
 
 def _fetch(node: Node, row: VmImage) -> None:
@@ -39,7 +40,8 @@ def _fetch(node: Node, row: VmImage) -> None:
             row.checksum,
             say=say,
             stopped=lambda: not rows.exists(),
-            too_large=partial(full_for, node),
+            too_large=partial(full_for, node, row.owner_id),
+            demand=partial(demand_disk_room, row),
         )
         rows.update(state=VmImage.State.HERE, progress="", size_bytes=place.stat().st_size)
     except Refusal as refusal:

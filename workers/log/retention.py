@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -27,17 +28,25 @@ class Kept:
     path: Path
     at: float
     size: int
+    owner: int = 0
 
 
 def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int) -> list[Kept]:
-    """Return what to remove: what is too old, and the oldest of the rest if all is too large."""
-    newest_first = sorted(kept, key=lambda one: one.at, reverse=True)
-    gone, total = [], 0
-    for one in newest_first:
-        total += one.size
-        if now - one.at > most_s or total > most_bytes:
+    """Return what to remove: what is too old, and while all is too large, the oldest of the owner who has most."""
+    gone: list[Kept] = []
+    left: defaultdict[int, list[Kept]] = defaultdict(list)
+    held: Counter[int] = Counter()
+    for one in sorted(kept, key=lambda one: one.at, reverse=True):
+        if now - one.at > most_s:
             gone.append(one)
-    return gone
+        else:
+            left[one.owner].append(one)
+            held[one.owner] += one.size
+    while held.total() > most_bytes:
+        ((owner, _),) = held.most_common(1)
+        gone.append(left[owner].pop())
+        held[owner] -= gone[-1].size
+    return sorted(gone, key=lambda one: one.at, reverse=True)
 
 
 def folder_remove(deployment_id: str) -> None:
@@ -50,24 +59,21 @@ def sweep(now: datetime) -> int:
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
-    rows = Deployment.objects.filter(pk__in=list(folders))
-    states_of = dict(rows.values_list("pk", "status"))
-    # Their results are the only copy until the host node or the orchestrator has fetched them.
-    fetched_from_here = set(
-        (rows if on_worker_node() else rows.exclude(site="")).values_list("pk", flat=True)
-    )
+    rows = Deployment.objects.only("status", "owner", "site").in_bulk(list(folders))
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     gone = 0
     ended: list[Kept] = []
     results: list[Kept] = []
     for name, path in folders.items():
-        if name not in states_of:
+        if name not in rows:
             if now.timestamp() - path.stat().st_mtime > YOUNG_S:
                 folder_remove(name)
                 gone += 1
-        elif states_of[name] in states.TERMINAL:
-            ended += _attempts(path)
-            results += (one for one in _results(path) if name not in fetched_from_here or one.at < late)
+        elif (row := rows[name]).status in states.TERMINAL:
+            ended += _attempts(path, row.owner_id)
+            # These results are the only copy until the host node or the orchestrator has fetched them.
+            awaited = on_worker_node() or bool(row.site)
+            results += (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         logger.info("removing the results %s", one.path)
@@ -89,7 +95,7 @@ def _log_remove(folder: Path) -> None:
             path.unlink(missing_ok=True)
 
 
-def _attempts(folder: Path) -> Iterator[Kept]:
+def _attempts(folder: Path, owner: int) -> Iterator[Kept]:
     """Yield the log of each attempt. Earlier releases stored the files in the allocation's own folder."""
     for allocation in folder.iterdir():
         if not allocation.is_dir():
@@ -102,11 +108,13 @@ def _attempts(folder: Path) -> Iterator[Kept]:
             inside = [path for path in one.rglob("*") if path.is_file() and not path.is_symlink()]
             files = [path.stat() for path in inside if path.name != RESULTS]
             if files:
-                yield Kept(one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files))
+                yield Kept(
+                    one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files), owner
+                )
 
 
-def _results(folder: Path) -> Iterator[Kept]:
+def _results(folder: Path, owner: int) -> Iterator[Kept]:
     """Yield the stored results of each attempt. They may be far larger than all logs, and have a limit of their own."""
     for path in folder.glob(f"*/{PREFIX}*/{RESULTS}"):
         status = path.stat()
-        yield Kept(path, status.st_mtime, status.st_size)
+        yield Kept(path, status.st_mtime, status.st_size, owner)

@@ -15,10 +15,12 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 
 from django.db import close_old_connections, connections
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.supplies import Holder, Holdings
 
 logger = logging.getLogger(__name__)
 IDLE_S = 60.0
@@ -29,7 +31,10 @@ Work = Callable[[], object]
 
 
 class ThreadPool:
-    """Runs work in at most `limit` daemon threads. They start on demand, and end after `idle_s` without work."""
+    """Runs work in at most `limit` daemon threads. They start on demand, and end after `idle_s` without work.
+
+    Work of a holder waits while they have their part of the threads (`capabilities.rules.supplies`).
+    """
 
     def __init__(self, name: str, *, limit: int, idle_s: float = IDLE_S, again: bool = False) -> None:
         """With `again`, work that arrives while work with the same key runs is done afterwards, once."""
@@ -40,10 +45,11 @@ class ThreadPool:
         self._condition = threading.Condition()
         self._waiting: OrderedDict[Hashable, Work] = OrderedDict()
         self._running: set[Hashable] = set()
+        self._holders: dict[Hashable, Holder] = {}  # of the work that waits or runs
+        self._busy = Holdings()
         self._threads = 0
-        self._idle = 0
 
-    def take(self, key: Hashable, work: Work) -> bool:
+    def take(self, key: Hashable, work: Work, holder: Holder = ()) -> bool:
         """Do `work` soon and return at once; False when work with the same key is already waiting or running."""
         with self._condition:
             if key in self._waiting or key in self._running:
@@ -52,19 +58,30 @@ class ThreadPool:
                 return False
             # The thread inherits the caller's context, such as the ids in log lines.
             self._waiting[key] = functools.partial(contextvars.copy_context().run, work)
-            if self._idle >= len(self._waiting):
-                self._condition.notify()
-            elif self._threads < self._limit:
-                try:
-                    threading.Thread(target=self._run, name=f"{self._name}-thread", daemon=True).start()
-                    self._threads += 1
-                except (
-                    RuntimeError
-                ):  # no more threads are possible: an existing one does the work, or the sweep
-                    if not self._threads:
-                        del self._waiting[key]
-                        return False
+            self._holders[key] = holder
+            self._staff()
+            if not self._threads:
+                del self._waiting[key], self._holders[key]
+                return False
         return True
+
+    def _due(self) -> Hashable | None:
+        """Return the key of the oldest waiting work whose holder may have another thread."""
+        return next(
+            (key for key in self._waiting if self._busy.has_room(self._holders[key], self._limit)), None
+        )
+
+    def _staff(self) -> None:
+        """Find a thread for the work that is due. That thread does the same for the work after it."""
+        if self._due() is None:
+            return
+        if self._threads > len(self._running):
+            self._condition.notify()
+        elif self._threads < self._limit:
+            # If no more threads are possible, an existing one does the work, or the sweep.
+            with suppress(RuntimeError):
+                threading.Thread(target=self._run, name=f"{self._name}-thread", daemon=True).start()
+                self._threads += 1
 
     @property
     def at_rest(self) -> bool:
@@ -73,14 +90,14 @@ class ThreadPool:
 
     def _next(self) -> tuple[Hashable, Work] | None:
         with self._condition:
-            self._idle += 1
-            found = self._condition.wait_for(lambda: self._waiting, self._idle_s)
-            self._idle -= 1
-            if not found:
+            if not self._condition.wait_for(lambda: self._due() is not None, self._idle_s):
                 self._threads -= 1
                 return None
-            key, work = self._waiting.popitem(last=False)
+            key = self._due()
+            work = self._waiting.pop(key)
             self._running.add(key)
+            self._busy.add(self._holders[key])
+            self._staff()
             return key, work
 
     def _run(self) -> None:
@@ -94,8 +111,11 @@ class ThreadPool:
             finally:
                 with self._condition:
                     self._running.discard(key)
+                    self._busy.add(self._holders[key], -1)
                     if self._again and key in self._again:
-                        self._waiting.setdefault(key, self._again.pop(key))
+                        self._waiting[key] = self._again.pop(key)
+                    else:
+                        del self._holders[key]
                 close_old_connections()
         connections.close_all()
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from celery import shared_task
 
+from deployments.allocation.selectors import holder_of
 from deployments.allocation.services.lifecycle import with_all
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
@@ -42,12 +43,19 @@ def alone(work: Callable[[], None]) -> Callable[[], None]:
 
 def start_in_thread(allocation_id: str) -> None:
     """Start the allocation in a separate thread, because its image may take long."""
-    STARTS.take(allocation_id, functools.partial(run.allocation_start, allocation_id))
+    STARTS.take(
+        allocation_id, functools.partial(run.allocation_start, allocation_id), holder_of(allocation_id)
+    )
 
 
 def stop_in_thread(allocation_id: str) -> None:
     """Stop the allocation in a separate thread, because it has a grace period."""
-    ENDS.take(("stop", allocation_id), functools.partial(run.allocation_stop, allocation_id))
+    # A site's jobs must all end soon after their lease, so its people do not divide its part.
+    ENDS.take(
+        ("stop", allocation_id),
+        functools.partial(run.allocation_stop, allocation_id),
+        holder_of(allocation_id)[:1],
+    )
 
 
 @shared_task

@@ -13,7 +13,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import received_requests, rounds
 from deployments.bids.services.received_requests import SEND_BIDS
-from deployments.models import Job, Share
+from deployments.models import Deployment, Job, Share
 from deployments.nodes.services import redeploy
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
@@ -77,7 +77,8 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 @shared_task(name=shares.STEP)
 def step(share_id: int) -> None:
     """Send the messages that are due to a share's site, in a separate thread."""
-    SHARES.take(share_id, functools.partial(share_step, share_id))
+    site = Share.objects.filter(pk=share_id).values_list("site").first()
+    SHARES.take(share_id, functools.partial(share_step, share_id), site or ())
 
 
 def share_step(share_id: int) -> None:
@@ -129,7 +130,8 @@ def _say(share: Share) -> bool | None:
 @shared_task(name=REPORT)
 def report(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, in a separate thread."""
-    REPORTS.take(deployment_id, functools.partial(job_report, deployment_id))
+    site = Deployment.objects.filter(pk=deployment_id).values_list("site").first()
+    REPORTS.take(deployment_id, functools.partial(job_report, deployment_id), site or ())
 
 
 def job_report(deployment_id: str) -> None:

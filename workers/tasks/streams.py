@@ -9,6 +9,7 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.selectors import holder_of
 from deployments.remote.services.reports import KEEP_LOG
 from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
@@ -30,14 +31,18 @@ def sampler() -> RemoteSampler:
 @shared_task(name=KEEP_LOG)
 def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
-    KEEPING.take(allocation_id, functools.partial(remote_logs.keep_if_due, allocation_id))
+    KEEPING.take(
+        allocation_id, functools.partial(remote_logs.keep_if_due, allocation_id), holder_of(allocation_id)
+    )
     keep_results(allocation_id)
 
 
 @shared_task(name=KEEP_RESULTS)
 def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site."""
-    COPYING.take(allocation_id, functools.partial(remote_results.fetch_if_due, allocation_id))
+    COPYING.take(
+        allocation_id, functools.partial(remote_results.fetch_if_due, allocation_id), holder_of(allocation_id)
+    )
 
 
 @shared_task(name="workers.tasks.streams.logs")

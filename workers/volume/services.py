@@ -75,7 +75,7 @@ class Sizes:
         looked_at = timezone.now()
         volumes_found(node, found_folders(root), looked_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
-            WALKS.take(("delete", row.pk), functools.partial(volume_remove, row))
+            WALKS.take(("delete", row.pk), functools.partial(volume_remove, row), (row.owner_id,))
         _settle_ended(node)
         now = timezone.now()
         idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
@@ -83,7 +83,7 @@ class Sizes:
             if self._due.get(row.pk, 0.0) > time.monotonic():
                 continue
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
-                WALKS.take(row.pk, functools.partial(self.measure, row))
+                WALKS.take(row.pk, functools.partial(self.measure, row), (row.owner_id,))
 
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""

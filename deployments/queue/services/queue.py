@@ -14,7 +14,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import bidding
@@ -38,6 +38,12 @@ from node.pages.rules.formats import span
 
 # So begins the reason of a deployment in the queue.
 QUEUED: Final = "queued: "
+PLACES = Supply(
+    "places in the queue",
+    "queue_max",
+    "queue_full",
+    "try again when it is shorter, or deploy without --queue",
+)
 
 
 def waiting(node: Node) -> QuerySet[Deployment]:
@@ -173,15 +179,10 @@ def ask_due(now: datetime, queued_at: datetime | None, asked: datetime | None) -
     return (now - asked).total_seconds() >= ask_again_s(now - queued_at)
 
 
-def refuse_full(node: Node) -> None:
-    """Raise Refusal if the node's queue is full."""
-    if waiting(node).count() >= NUMBERS.queue_max:
-        raise Refusal(
-            "queue_full",
-            f"the queue of {node.name} is full: {NUMBERS.queue_max} deployments wait",
-            status=429,
-            hint="try again when it is shorter, or deploy without --queue",
-        )
+def refuse_full(node: Node, owner: Identity) -> None:
+    """Raise Refusal if the owner has their whole part of the node's queue."""
+    rows = waiting(node)
+    PLACES.demand(own=rows.filter(owner=owner).count(), used=rows.count())
 
 
 def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None = None) -> None:

@@ -10,6 +10,7 @@ from rest_framework.request import Request
 from rest_framework.response import Response
 from rest_framework.views import APIView
 
+from capabilities.caller import address_of
 from capabilities.rules.numbers import NUMBERS
 from dmsweb.accounts.device.services import LOGINS
 
@@ -63,7 +64,9 @@ class LoginBeginView(DeviceView):
         """Return a code, which a person confirms on the page."""
         given = LoginBeginSerializer(data=request.data)
         given.is_valid(raise_exception=True)
-        code = LOGINS.begin(given.validated_data["Challenge"], given.validated_data["Name"])
+        code = LOGINS.begin(
+            given.validated_data["Challenge"], given.validated_data["Name"], address_of(request)
+        )
         page = request.build_absolute_uri(reverse("device"))
         return Response({"Code": code, "Page": page, "WaitS": NUMBERS.device_login_wait_s})
 

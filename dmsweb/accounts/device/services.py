@@ -19,11 +19,19 @@ from dataclasses import dataclass, field
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
+from node.actors.rules.limits import address_key
 
 # Without vowels a code is no word, and no two of these letters look alike.
 LETTERS = "BCDFGHJKLMNPQRSTVWXZ"
 GROUP = 4
 CHALLENGE = re.compile(r"[0-9a-f]{64}", re.ASCII)
+WAITING = Supply(
+    "logins that wait for their confirmation",
+    "device_logins_max",
+    "too_many_logins",
+    "try again in some minutes",
+)
 
 
 @dataclass(slots=True)
@@ -32,6 +40,7 @@ class Waiting:
 
     challenge: str
     name: str
+    address: str
     until: float
     token: str = ""
 
@@ -44,25 +53,20 @@ class Logins:
     _waiting: dict[str, Waiting] = field(default_factory=dict)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def begin(self, challenge: str, name: str) -> str:
+    def begin(self, challenge: str, name: str, address: str) -> str:
         """Remember a login and return its code; raise Refusal if the challenge is wrong or too many wait."""
         if not CHALLENGE.fullmatch(challenge):
             raise Refusal(
                 "invalid_request", "Challenge must be the SHA-256 of the secret, as 64 hex digits", status=422
             )
-        now = self.clock()
+        now, address = self.clock(), address_key(address)
         with self._lock:
             self._waiting = {code: one for code, one in self._waiting.items() if one.until > now}
-            if len(self._waiting) >= NUMBERS.device_logins_max:
-                raise Refusal(
-                    "too_many_logins",
-                    f"{len(self._waiting)} logins already wait for their confirmation",
-                    status=429,
-                    hint="try again in some minutes",
-                )
+            own = sum(one.address == address for one in self._waiting.values())
+            WAITING.demand(own=own, used=len(self._waiting))
             letters = "".join(secrets.choice(LETTERS) for _ in range(2 * GROUP))
             code = f"{letters[:GROUP]}-{letters[GROUP:]}"
-            self._waiting[code] = Waiting(challenge, name, now + NUMBERS.device_login_wait_s)
+            self._waiting[code] = Waiting(challenge, name, address, now + NUMBERS.device_login_wait_s)
         return code
 
     def waiting(self, code: str) -> Waiting:

@@ -9,6 +9,7 @@ from concurrent.futures import Future
 from typing import Any, TypeVar
 
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Holder, Holdings
 
 Result = TypeVar("Result")
 
@@ -34,7 +35,8 @@ class Mailbox:
     ) -> None:
         if depth <= 0 or workers <= 0:
             raise ValueError(f"depth ({depth}) and workers ({workers}) must be positive")
-        self._waiting: queue.Queue[tuple[Future[Any], Callable[[], Any]] | None] = queue.Queue(depth)
+        self._waiting: queue.Queue[tuple[Future[Any], Callable[[], Any], Holder] | None] = queue.Queue(depth)
+        self._senders = Holdings()
         self._depth = depth
         self._workers = workers
         self._name = name
@@ -50,21 +52,22 @@ class Mailbox:
         """The number of waiting messages."""
         return self._waiting.qsize()
 
-    def put(self, work: Callable[[], Result]) -> Future[Result]:
-        """Queue `work`; return its future, or Refusal `mailbox_full` / `mailbox_closed`."""
+    def put(self, work: Callable[[], Result], sender: Holder = ()) -> Future[Result]:
+        """Queue `work` within the sender's part; return its future, or Refusal `mailbox_full` / `mailbox_closed`."""
         future: Future[Result] = Future()
         with self._lock:
             if self._stopped:
                 raise Refusal("mailbox_closed", "this actor is stopping", status=503, hint="try again later")
-            try:
-                self._waiting.put_nowait((future, work))
-            except queue.Full:
+            if not self._senders.has_room(sender, self._depth):
                 raise Refusal(
                     "mailbox_full",
-                    f"the mailbox is full: {self._depth} messages wait already",
+                    f"the mailbox is full for this sender: {self._senders.of(sender)} of their messages wait, and "
+                    f"each may use half of what the others leave of {self._depth} (DMS_MAILBOX_DEPTH)",
                     status=503,
                     hint="send it again in a moment; it has not been handled",
-                ) from None
+                )
+            self._senders.add(sender)
+            self._waiting.put_nowait((future, work, sender))
             if self._waiting.qsize() > self._idle and len(self._threads) < self._workers:
                 thread = threading.Thread(target=self._work, name=self._name, daemon=True)
                 self._threads.append(thread)
@@ -88,10 +91,12 @@ class Mailbox:
             item = self._waiting.get()
             with self._lock:
                 self._idle -= 1
+                if item is not None:
+                    self._senders.add(item[2], -1)
             if item is None:
                 self._closing()
                 return
-            self._handle(*item)
+            self._handle(*item[:2])
 
     def _handle(self, future: Future[Any], work: Callable[[], Any]) -> None:
         # Skip a message whose sender stopped waiting for the answer.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 from dataclasses import replace
 from functools import partial
@@ -13,6 +12,7 @@ from capabilities.anchor.contexts import context_of
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Supply
 from capabilities.rules.times import NS
 from capabilities.selectors import site_context
 from node.actors.actor import local_actor
@@ -87,16 +87,16 @@ def _heard(to: Destination, question: Envelope, carried: tuple[bytes, str, float
 
 # While a broadcast waits for replies, messages to its reply path reach no other behavior. So it must be a user's own.
 REPLIES = ("/public/user/", "/private/user/")
-# Each waiting broadcast occupies a thread that messages of other sites need, too.
-AT_ONCE = 16
-_PLACES = threading.BoundedSemaphore(AT_ONCE)
+WAITING = Supply(
+    "broadcasts that wait for replies", "broadcasts_at_once", "busy", "try again soon", status=503
+)
 
 
 def gathered(question: Envelope) -> list[Envelope]:
     """Publish a broadcast of a user of this site; return the replies, each signed by the site that sent it.
 
     This takes until all members have replied or the message expires, `envelope_expiry_s` at most. Return nothing where
-    no host runs or the replies go to another site. Refusal `busy` when the site's users send too many broadcasts.
+    no host runs or the replies go to another site. Refusal `busy` when the user sends too many broadcasts.
     """
     here = question.sender.host == local_actor().handle.host and question.reply_to.startswith(REPLIES)
     # `revocations_tell` publishes revocations, in messages of a size that peers accept.
@@ -110,19 +110,11 @@ def gathered(question: Envelope) -> list[Envelope]:
         or not _of_here(question.sender.did)
     ):
         return []
-    if not _PLACES.acquire(blocking=False):
-        raise Refusal(
-            "busy",
-            f"{AT_ONCE} broadcasts of this site already wait for replies",
-            status=503,
-            hint="try again soon",
-        )
     try:
-        listed = json.loads(OUTSIDE.network.gather(question.to_json(), left_s))
+        with WAITING.held((question.sender.did,)):
+            listed = json.loads(OUTSIDE.network.gather(question.to_json(), left_s))
     except Unreachable:
         return []
-    finally:
-        _PLACES.release()
     return [reply for one in listed if (reply := _answer(one, question)) is not None]
 
 

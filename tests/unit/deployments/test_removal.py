@@ -123,6 +123,12 @@ def test_the_oldest_kept_logs_go_first() -> None:
     assert [one.at for one in too_much(kept, now=1000, most_s=99, most_bytes=25)] == [997.0, 950.0]
 
 
+def test_whoever_keeps_most_loses_their_oldest_first() -> None:
+    old = Kept(Path("old"), 900.0, 10, owner=1)
+    flood = [Kept(Path(str(age)), 1000.0 - age, 10, owner=2) for age in range(5)]
+    assert too_much([old, *flood], now=1000, most_s=999, most_bytes=30) == flood[2:]
+
+
 def test_folders_of_nobody_are_swept(site: Site) -> None:
     shutil.rmtree(root(), ignore_errors=True)  # what tests before this one kept
     ended = finished(site, site.alice)

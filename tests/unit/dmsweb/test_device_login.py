@@ -61,15 +61,16 @@ def test_a_wrong_code_or_challenge_says_what_is_right(people, client):
 def test_logins_end_and_are_bounded():
     now = [0.0]
     logins = Logins(clock=lambda: now[0])
-    code = logins.begin(CHALLENGE, "laptop")
+    code = logins.begin(CHALLENGE, "laptop", "192.0.2.1")
     assert logins.waiting(code).name == "laptop"
-    for number in range(1, NUMBERS.device_logins_max):
-        logins.begin(f"{number:064x}", "another")
-    with pytest.raises(Refusal, match="already wait"):
-        logins.begin("0" * 64, "one too many")
+    for number in range(1, NUMBERS.device_logins_max // 2):
+        logins.begin(f"{number:064x}", "another", "192.0.2.1")
+    with pytest.raises(Refusal, match="DMS_DEVICE_LOGINS_MAX"):
+        logins.begin("0" * 64, "one too many", "192.0.2.1")
+    assert logins.begin("0" * 64, "of another address", "192.0.2.2")
     now[0] = NUMBERS.device_login_wait_s
     with pytest.raises(Refusal, match="no login waits"):
         logins.waiting(code)
     with pytest.raises(Refusal, match="expired"):
         logins.claim(SECRET)
-    assert logins.begin("0" * 64, "again")
+    assert logins.begin("0" * 64, "again", "192.0.2.1")

@@ -109,6 +109,7 @@ def numbers(monkeypatch):
         changed = dataclasses.replace(NUMBERS, **changes)
         monkeypatch.setattr(door_of_sockets, "NUMBERS", changed)
         monkeypatch.setattr(execs, "NUMBERS", changed)
+        monkeypatch.setattr("capabilities.rules.supplies.NUMBERS", changed)
 
     return use
 
@@ -189,14 +190,14 @@ async def test_the_door_refuses_by_name(people, source):
 
 async def test_sessions_are_counted(people, source, numbers):
     def check():
-        numbers(exec_sessions_per_user_max=2, exec_sessions_max=3)
+        numbers(exec_sessions_per_user_max=2, exec_sessions_max=4)
         mine, other = running(people), running(people, "charlie")
         ask(people, mine)
         ask(people, mine)
         refusal = refusal_of(people, mine, "bob")
         assert (refusal.code, refusal.status) == ("too_many_sessions", 429)
         ask(people, other, "charlie")
-        assert "this site has 3" in refusal_of(people, other, "charlie").detail
+        assert "your part is 1. The site has 4" in refusal_of(people, other, "charlie").detail
         ExecSession.objects.update(expires_at=timezone.now() - timedelta(seconds=1))
         ask(people, mine)
 

@@ -9,10 +9,11 @@ import pytest
 from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE
 from dmsweb.asgi import application
-from dmsweb.sockets import logs
+from dmsweb.sockets.live import PAGES
 from node.pages import live
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
 
@@ -214,17 +215,32 @@ async def test_a_failing_log_says_so(people, clients, monkeypatch):
     assert (text, problem) == ("", "the log cannot be read: engine away")
 
 
-async def test_followers_are_bounded(people, clients, monkeypatch):
+async def test_followed_logs_of_one_person_leave_one_for_another(people, clients, monkeypatch):
     allocation = await sync_to_async(allocate)(people)
-    monkeypatch.setattr(logs, "_free", threading.BoundedSemaphore(1))
+    monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 2)
     monkeypatch.setattr(OUTSIDE, "logs", Log(b"", forever=True))
     first = socket(clients["bob"], f"/ws/logs/{allocation.pk}/")
     assert await first.connect()
     await first.receive()
     second = socket(clients["bob"], f"/ws/logs/{allocation.pk}/")
     assert await second.connect()
-    assert "try again later" in (await second.receive())["problem"]
+    assert "DMS_LOG_FOLLOWERS_MAX" in (await second.receive())["problem"]
+    other = socket(clients["alice"], f"/ws/logs/{allocation.pk}/")
+    assert await other.connect()
+    assert "text" in await other.receive()
+    await other.disconnect()
     await first.disconnect()
+
+
+async def test_open_pages_of_one_person_leave_a_socket_for_another(clients, monkeypatch):
+    monkeypatch.setitem(NUMBERS.__dict__, "live_sockets_max", 2)
+    first, other = socket(clients["bob"], "/ws/live/"), socket(clients["alice"], "/ws/live/")
+    assert await first.connect()
+    assert await refused(socket(clients["bob"], "/ws/live/"))
+    assert await other.connect()
+    await first.disconnect()
+    await other.disconnect()
+    assert not PAGES.used
 
 
 async def test_any_other_address_is_refused(clients):

@@ -12,7 +12,7 @@ import pytest
 import uvicorn
 
 from capabilities.rules.numbers import NUMBERS
-from dmsweb.api.bandwidth import PATH, Widths
+from dmsweb.api.bandwidth import MEASUREMENTS, PATH, Widths
 from dmsweb.api.limits import BodyLimit
 from node.peers.rules.delivery import Unreachable
 from tests.support.services import wait_for
@@ -58,21 +58,22 @@ def test_a_way_within_the_machine_is_wide(site: tuple[str, Widths]) -> None:
     wait_for(lambda: Https().width_kbps(site[0], 30.0) > 10_000, what="a wide way")
 
 
-def test_a_busy_site_and_one_that_counts_nothing_say_so(site: tuple[str, Widths]) -> None:
-    address, widths = site
-    widths._active = NUMBERS.widths_at_once
-    with pytest.raises(Unreachable, match="measurements are running") as busy:
+def test_a_busy_site_and_one_that_counts_nothing_say_so(
+    site: tuple[str, Widths], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    address = site[0]
+    monkeypatch.setitem(NUMBERS.__dict__, "widths_at_once", 2)
+    with MEASUREMENTS.held(("127.0.0.1",)), pytest.raises(Unreachable, match="DMS_WIDTHS_AT_ONCE") as busy:
         Https().width_kbps(address, 3.0)
     assert busy.value.again
-    widths._active = 0
     with pytest.raises(Unreachable, match="404"):
         Https().width_kbps(f"{address}/other", 3.0)
 
 
 def test_a_measurement_that_stops_halfway_gives_its_place_back() -> None:
-    with served(Widths(elsewhere, within_s=0.1)) as (address, widths):
+    with served(Widths(elsewhere, within_s=0.1)) as (address, _):
         port = int(address.rpartition(":")[2])
         with socket.create_connection(("127.0.0.1", port), 10) as half:
             half.sendall(f"POST {PATH} HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nhalf".encode())
             assert b" 408 " in half.recv(100)
-        assert widths._active == 0
+        assert MEASUREMENTS.used == 0

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 
 import pytest
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import Handle
 from node.network.admission import HELLO, REVOCATION
@@ -42,10 +44,8 @@ def test_a_broadcast_is_published_for_this_sites_people_alone(monkeypatch: pytes
         assert host.asked == []
         assert broadcast(own) == []
         assert len(host.asked) == 1
-        for _ in range(broadcasts.AT_ONCE):
-            assert broadcasts._PLACES.acquire(blocking=False)
-        try:
-            with pytest.raises(Refusal, match="already wait for replies"):
+        with ExitStack() as stack:
+            for _ in range(NUMBERS.broadcasts_at_once // 2):
+                stack.enter_context(broadcasts.WAITING.held((own.did,)))
+            with pytest.raises(Refusal, match="DMS_BROADCASTS_AT_ONCE"):
                 broadcast(own)
-        finally:
-            broadcasts._PLACES.release(broadcasts.AT_ONCE)

@@ -31,7 +31,7 @@ def test_a_full_mailbox_refuses_and_recovers():
     running = box.put(busy)
     assert begun.wait(WAIT_S)
     waiting = [box.put(lambda: "handled") for _ in range(2)]
-    with pytest.raises(Refusal, match="2 messages wait already") as caught:
+    with pytest.raises(Refusal, match="2 of their messages wait") as caught:
         box.put(lambda: "too many")
     assert caught.value.code == "mailbox_full"
     assert caught.value.status == 503
@@ -86,3 +86,18 @@ def test_a_stopped_mailbox_handles_what_waits_and_refuses_more():
 def test_numbers_must_make_sense(depth, workers):
     with pytest.raises(ValueError, match="positive"):
         Mailbox(depth, workers)
+
+
+def test_one_sender_leaves_room_for_another() -> None:
+    mailbox, begun, go_on = Mailbox(4, 1), threading.Event(), threading.Event()
+    mailbox.put(lambda: (begun.set(), go_on.wait(10)))
+    assert begun.wait(10)
+    for _ in range(2):
+        mailbox.put(lambda: None, ("flooder",))
+    with pytest.raises(Refusal, match="DMS_MAILBOX_DEPTH"):
+        mailbox.put(lambda: None, ("flooder",))
+    other = mailbox.put(lambda: "handled", ("other",))
+    go_on.set()
+    assert other.result(10) == "handled"
+    assert mailbox.put(lambda: "again", ("flooder",)).result(10) == "again"
+    mailbox.stop()

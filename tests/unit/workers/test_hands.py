@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from functools import partial
 
 import pytest
 
@@ -65,6 +66,25 @@ def test_never_more_than_the_limit_and_everything_is_done() -> None:
     wait_for(
         lambda: not [t for t in threading.enumerate() if t.name.startswith("limited-")], what="their end"
     )
+
+
+def test_hanging_work_of_one_holder_leaves_threads_for_another() -> None:
+    hands, gate = ThreadPool("parts", limit=4, idle_s=0.01), threading.Event()
+    begun: list[int] = []
+    other = threading.Event()
+
+    def hang(number: int) -> None:
+        begun.append(number)
+        gate.wait(WAIT_S)
+
+    for number in range(10):
+        hands.take(number, partial(hang, number), ("alice",))
+    wait_for(lambda: len(begun) == 2, what="her half of the threads")
+    hands.take("other", other.set, ("bob",))
+    assert other.wait(WAIT_S)
+    assert sorted(begun) == [0, 1]
+    gate.set()
+    wait_for(lambda: len(begun) == 10 and hands.at_rest, what="the rest of her work")
 
 
 def test_a_machine_without_threads_refuses_and_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:

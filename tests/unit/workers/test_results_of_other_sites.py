@@ -58,7 +58,7 @@ def offer(there: Provider, archive: bytes) -> None:
 def read(allocation: Allocation) -> bytes | str:
     """Return the content of `out`, or the code of the refusal."""
     try:
-        answer: Any = results_answer(allocation, "out", 0)
+        answer: Any = results_answer(allocation, allocation.owner, "out", 0)
     except Refusal as refusal:
         return refusal.code
 

@@ -1,0 +1,123 @@
+"""Supplies on which everybody draws, such as connections or threads: each may hold half of what the others leave.
+
+So the first to come gets half of a supply, the next a quarter, and there is always something for one more, until very
+many hold their whole part at once. The rule needs no setting for each person, and nobody's part lies idle.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+
+# A holder is a person, or a group and its member, such as another site and one of its people. The members of
+# a group divide its part by the same rule. The empty holder is the site itself, which may use everything.
+Holder = tuple[Hashable, ...]
+Release = Callable[[], None]
+
+
+def part(total: int, others: int) -> int:
+    """Return how much of a supply one holder may have, while the others hold so much."""
+    return max(0, total - others + 1) // 2
+
+
+class Holdings:
+    """How much each holder has of one supply. The caller guards it against other threads."""
+
+    def __init__(self) -> None:
+        self._held: Counter[Holder] = Counter()
+
+    def add(self, holder: Holder, amount: int = 1) -> None:
+        """Count an amount for the holder and their groups; a negative one takes it back."""
+        for length in range(len(holder) + 1):
+            self._held[holder[:length]] += amount
+            if not self._held[holder[:length]]:
+                del self._held[holder[:length]]
+
+    def of(self, holder: Holder) -> int:
+        """Return how much the holder has."""
+        return self._held[holder]
+
+    def limit(self, holder: Holder, total: int) -> int:
+        """Return how much the holder may have now."""
+        for length in range(len(holder)):
+            total = part(total, self._held[holder[:length]] - self._held[holder[: length + 1]])
+        return total
+
+    def has_room(self, holder: Holder, total: int) -> bool:
+        """Return whether the holder may have one more."""
+        return self.of(holder) < self.limit(holder, total)
+
+
+@dataclass(slots=True)
+class Supply:
+    """A supply whose size is the number called `setting`. `what` is its plural, and the rest is for its refusal.
+
+    `take` and `held` count in this process. For what the database counts, there is `demand`.
+    """
+
+    what: str
+    setting: str
+    code: str
+    hint: str
+    status: int = 429
+    shown: Callable[[int], str] = str
+    _holdings: Holdings = field(default_factory=Holdings)
+    _changed: threading.Condition = field(default_factory=threading.Condition)
+
+    @property
+    def total(self) -> int:
+        """The size of the supply."""
+        return int(getattr(NUMBERS, self.setting))
+
+    @property
+    def used(self) -> int:
+        """How many are taken in this process."""
+        return self._holdings.of(())
+
+    def demand(self, *, own: int, used: int, wanted: int = 1) -> None:
+        """Raise Refusal unless a holder who has `own` may have more. `used` is what all have together."""
+        limit = part(self.total, used - own)
+        if own + wanted > limit:
+            raise self._refusal(own, limit)
+
+    def take(self, holder: Holder, wait_s: float = 0.0) -> Release:
+        """Take one, and return the function that gives it back; a second call of that does nothing.
+
+        Raise Refusal if the holder still has their whole part after `wait_s`.
+        """
+        with self._changed:
+            if not self._changed.wait_for(lambda: self._holdings.has_room(holder, self.total), wait_s):
+                raise self._refusal(self._holdings.of(holder), self._holdings.limit(holder, self.total))
+            self._holdings.add(holder)
+        holding = [holder]
+
+        def release() -> None:
+            with self._changed:
+                if holding:
+                    self._holdings.add(holding.pop(), -1)
+                    self._changed.notify_all()
+
+        return release
+
+    @contextmanager
+    def held(self, holder: Holder, wait_s: float = 0.0) -> Iterator[None]:
+        """Hold one for the time of a block; see `take`."""
+        release = self.take(holder, wait_s)
+        try:
+            yield
+        finally:
+            release()
+
+    def _refusal(self, own: int, limit: int) -> Refusal:
+        variable = f"DMS_{self.setting.upper()}"
+        detail = (
+            f"{self.what}: you have {self.shown(own)}, and your part is {self.shown(limit)}. The site has "
+            f"{self.shown(self.total)} ({variable}), and each may use half of what the others leave"
+        )
+        return Refusal(self.code, detail, status=self.status, hint=self.hint, setting=variable)

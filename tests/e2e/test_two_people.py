@@ -1,0 +1,156 @@
+"""Two people on one site: a share takes over no name, and nobody takes all of a supply."""
+
+from __future__ import annotations
+
+import json
+import select
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+from playwright.sync_api import Browser, expect
+from websockets.sync.client import connect
+from websockets.typing import Origin
+
+from tests.e2e.browser import log_in, visitor
+from tests.e2e.conftest import QUICK
+from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
+from tests.support.engine import client
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+
+SMALL = {"DMS_OPEN_CONNECTIONS_MAX": "8", "DMS_LOG_FOLLOWERS_MAX": "2", "DMS_UPLOADS_AT_ONCE": "2"}
+# The port takes connections and never answers.
+SERVES = "echo {0} | tee /tmp/who; nc -ll -p 7000 -e sleep 600"
+
+
+@dataclass
+class Two:
+    """The administrator's `reports`, and that of bob."""
+
+    site: Site
+    bob: str
+    own: str
+    other: str
+
+    def http(self, token: str) -> httpx.Client:
+        """Return a client of the REST API."""
+        headers = {"Authorization": f"Bearer {token}"}
+        return httpx.Client(base_url=f"{self.site.url}/api/v1", headers=headers, timeout=60, trust_env=False)
+
+    def ask(self, token: str, behavior: str, **payload: Any) -> Any:
+        """Invoke a behavior of deployments."""
+        with self.http(token) as http:
+            return http.post(f"/dms/node/deployment/{behavior}", json=payload).raise_for_status().json()
+
+
+@pytest.fixture(scope="module")
+def two() -> Iterator[Two]:
+    client().close()
+    with running_site(QUICK | SMALL) as site:
+        onboard_when_free(site)
+        site.cli("user", "add", "bob", "--role", "deployer")
+        own = deploy(site, ensemble(SERVES.format("admin")), Name="reports")
+        made = Two(site, site.json("user", "token", "bob")["token"], own, "")
+        text = json.dumps(ensemble(SERVES.format("bob")))
+        made.other = made.ask(made.bob, "new", Ensemble=text, Name="reports")["EnsembleID"]
+        try:
+            for key in (own, made.other):
+                reached(site, key, "Running")
+            yield made
+        finally:
+            shut_down(site, own, made.other)
+
+
+def test_verbs_take_the_own_name_and_that_with_an_owner(two: Two, tmp_path: Path) -> None:
+    for name, who in (("reports", "admin"), ("bob/reports", "bob")):
+        assert two.site.cli("exec", name, "--", "cat", "/tmp/who").stdout.strip() == who
+        assert who in two.site.cli("logs", name).stdout
+        assert two.site.json("get", "allocations", name)["items"][0]["id"].startswith(
+            two.other if who == "bob" else two.own
+        )
+        for source in (name, f"{name}/one"):
+            two.site.cli("cp", f"{source}:/tmp/who", str(tmp_path / "who"))
+            assert (tmp_path / "who").read_text().strip() == who
+
+
+def test_a_recipient_leaves_by_the_verb_and_by_the_button(two: Two, browser: Browser) -> None:
+    site = two.site
+    site.cli("share", "reports", "bob")
+    left = site.cli("--url", site.url, "--token", two.bob, "share", "admin/reports", "--leave")
+    assert "admin/reports is no longer shared with you" in left.stdout
+    two.ask(two.bob, "share", ID="reports", With="admin", Level="see")
+    with visitor(browser, site) as window:
+        log_in(window)
+        page = window.open("/deployments/bob/reports/")
+        page.get_by_role("button", name="Leave", exact=True).click()
+        assert window.violations() == []
+        page.get_by_role("button", name="Leave it").click()
+        expect(page.get_by_text("bob/reports is no longer shared with you")).to_be_visible()
+    assert two.ask(two.bob, "share", ID="reports")["Shared"] == []
+
+
+def test_followed_logs_of_one_person_leave_one_for_another(two: Two) -> None:
+    path = f"/allocations/{two.other}_here.one/logs/?follow=true"
+    with two.http(two.bob) as bob, two.http(two.site.token) as admin:
+
+        def status(http: httpx.Client) -> int:
+            with http.stream("GET", path) as answer:
+                return answer.status_code
+
+        with bob.stream("GET", path) as first:
+            assert first.status_code == 200
+            assert bob.get(path).json()["setting"] == "DMS_LOG_FOLLOWERS_MAX"
+            wait_for(lambda: status(admin) == 200, what="a place for the other person")
+        wait_for(lambda: status(bob) == 200, what="the place given back")
+
+
+def test_uploads_of_one_person_leave_one_for_another(two: Two) -> None:
+    path, kind = "/dms/node/deployment/files/add", {"Content-Type": "application/octet-stream"}
+    head = (
+        f"POST /api/v1{path} HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer {two.bob}\r\n"
+        "Content-Type: application/octet-stream\r\nContent-Length: 100\r\n\r\n"
+    )
+    with two.http(two.bob) as bob, two.http(two.site.token) as admin, ExitStack() as stack:
+
+        def refused() -> bool:
+            stack.enter_context(
+                socket.create_connection(("127.0.0.1", urlsplit(two.site.url).port or 0))
+            ).sendall(head.encode())
+            return "DMS_UPLOADS_AT_ONCE" in bob.post(path, content=b"", headers=kind).text
+
+        wait_for(refused, what="a refusal beside an upload that stalls")
+        assert admin.post(path, content=b"", headers=kind).status_code == 200
+
+
+def test_visitors_and_one_person_leave_connections_for_another(two: Two) -> None:
+    site, port = two.site, urlsplit(two.site.url).port or 0
+    name = two.ask(two.bob, "publish", EnsembleID="reports", Port=7000, Access="everybody")["WebName"]
+    with ExitStack() as stack:
+
+        def opened(token: str) -> Any:
+            path = two.ask(token, "open", EnsembleID=two.other, Port=7000)["Path"]
+            headers = {"Authorization": f"Bearer {token}"}
+            link = connect(
+                f"ws://127.0.0.1:{port}{path}",
+                additional_headers=headers,
+                origin=Origin(site.url),
+                proxy=None,
+            )
+            return json.loads(stack.enter_context(link).recv(timeout=30))
+
+        # Of 8, an address among the visitors gets one. The one of these two that comes second is answered.
+        visits = [stack.enter_context(socket.create_connection(("127.0.0.1", port))) for _ in range(2)]
+        for visit in visits:
+            visit.sendall(f"GET / HTTP/1.1\r\nHost: {name}.localhost:{port}\r\n\r\n".encode())
+        (answered,) = select.select(visits, [], [], 30)[0]
+        assert answered.recv(4096).startswith(b"HTTP/1.1 429")
+        assert all("opened" in opened(two.bob) for _ in range(4))
+        assert opened(two.bob)["error"]["setting"] == "DMS_OPEN_CONNECTIONS_MAX"
+        assert "opened" in opened(site.token)

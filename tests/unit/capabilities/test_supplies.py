@@ -1,0 +1,72 @@
+"""Each may hold half of what the others leave of a supply."""
+
+from __future__ import annotations
+
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.supplies import Holder, Holdings, Supply
+
+
+def fill(holdings: Holdings, holder: Holder, total: int) -> int:
+    while holdings.has_room(holder, total):
+        holdings.add(holder)
+    return holdings.of(holder)
+
+
+@pytest.fixture
+def supply(monkeypatch: pytest.MonkeyPatch) -> Supply:
+    monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 2)
+    return Supply("followed logs", "log_followers_max", "too_many", "close one")
+
+
+def test_each_gets_half_of_what_the_others_leave() -> None:
+    holdings = Holdings()
+    assert [fill(holdings, (person,), 64) for person in range(8)] == [32, 16, 8, 4, 2, 1, 1, 0]
+
+
+def test_many_members_get_no_more_than_the_part_of_their_group() -> None:
+    holdings = Holdings()
+    assert [fill(holdings, ("site", person), 64) for person in range(8)] == [16, 8, 4, 2, 1, 1, 0, 0]
+    assert fill(holdings, ("alice",), 64) == 16
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_all_together_never_hold_more_than_there_is(seed: int) -> None:
+    chance, holdings = random.Random(seed), Holdings()
+    total, held = chance.randint(1, 40), list[Holder]()
+    for _ in range(1_000):
+        holder = tuple(chance.randrange(3) for _ in range(chance.randint(0, 3)))
+        if held and chance.random() < 0.3:
+            holdings.add(held.pop(chance.randrange(len(held))), -1)
+        elif holdings.has_room(holder, total):
+            holdings.add(holder)
+            held.append(holder)
+        assert holdings.of(()) == len(held) <= total
+
+
+def test_a_refusal_names_the_part_and_the_setting(supply: Supply) -> None:
+    with supply.held(("alice",)), pytest.raises(Refusal) as refused:
+        supply.take(("alice",))
+    assert "you have 1, and your part is 1. The site has 2 (DMS_LOG_FOLLOWERS_MAX)" in refused.value.detail
+    assert (refused.value.status, refused.value.hint) == (429, "close one")
+
+
+def test_giving_back_twice_frees_only_one(supply: Supply) -> None:
+    release = supply.take(("alice",))
+    release()
+    supply.take(("alice",))
+    release()
+    with pytest.raises(Refusal):
+        supply.take(("alice",))
+
+
+def test_who_waits_gets_what_is_given_back(supply: Supply) -> None:
+    with ThreadPoolExecutor(1) as pool:
+        with supply.held(("alice",)):
+            waiting = pool.submit(supply.take, ("alice",), 30)
+        assert waiting.result(10)

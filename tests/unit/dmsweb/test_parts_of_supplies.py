@@ -1,0 +1,92 @@
+"""One person's use of a supply of the site leaves some for the others."""
+
+from __future__ import annotations
+
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.files.rules.repository import Repository
+from deployments.files.services import fetch
+from deployments.models import VmImage
+from deployments.outside import OUTSIDE
+from deployments.queue.services.queue import refuse_full
+from deployments.vm.services import image_add
+from node.models import Image
+from tests.unit.workers.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
+from workers.image.cleaning import full_for
+from workers.image.named import _fetch
+
+
+@pytest.fixture
+def size(monkeypatch):
+    """Return a function that sets the size of a supply."""
+    return lambda name, value: monkeypatch.setitem(NUMBERS.__dict__, name, value)
+
+
+def add_disk(people, owner, name, url="https://example.org/disk"):
+    return image_add(owner=people.identity(owner), name=name, url=url, checksum=CHECKSUM, bundle="")
+
+
+def test_one_person_does_not_take_all_names_of_disk_images(people, size):
+    size("vm_images_max_count", 4)
+    add_disk(people, "bob", "one")
+    add_disk(people, "bob", "two")
+    with pytest.raises(Refusal, match="DMS_VM_IMAGES_MAX_COUNT"):
+        add_disk(people, "bob", "three")
+    assert add_disk(people, "charlie", "one")
+
+
+def test_one_person_does_not_take_all_room_for_disk_images(people, size, server):  # noqa: F811
+    size("vm_images_max_bytes", 3 * len(CONTENT))
+    VmImage.objects.filter(pk=add_disk(people, "bob", "first").pk).update(size_bytes=len(CONTENT))
+    rows = [add_disk(people, name, "second", server.url) for name in ("bob", "charlie")]
+    for row in rows:
+        _fetch(people.node, row)
+        row.refresh_from_db()
+    assert [row.state for row in rows] == ["failed", "here"]
+    assert "DMS_VM_IMAGES_MAX_BYTES" in rows[0].progress
+
+
+def test_only_images_in_use_count_for_the_part_of_their_owner(people, size):
+    size("images_max_bytes", 100)
+    bob, charlie = people.identity("bob"), people.identity("charlie")
+    held = {"node": people.node, "owner": bob, "brought": True, "state": "here", "counted_bytes": 40}
+    Image.objects.create(image_id="unused", **held)
+    assert not full_for(people.node, bob.pk, 20)
+    Image.objects.create(image_id="used", busy=True, **held)
+    assert "DMS_IMAGES_MAX_BYTES" in full_for(people.node, bob.pk, 20)
+    assert not full_for(people.node, charlie.pk, 20)
+
+
+def test_one_person_does_not_fill_the_queue(people, size):
+    size("queue_max", 4)
+    for _ in range(2):
+        people.deploy("bob", status="Preparing", queue_wanted=True, queued_at=people.node.created_at)
+    with pytest.raises(Refusal, match="DMS_QUEUE_MAX"):
+        refuse_full(people.node, people.identity("bob"))
+    refuse_full(people.node, people.identity("charlie"))
+
+
+def test_slow_repositories_of_one_person_leave_a_fetch_for_another(people, size, monkeypatch):
+    size("files_answer_s", 0.01)
+    bob, charlie = people.identity("bob"), people.identity("charlie")
+    begun, go_on = threading.Semaphore(0), threading.Event()
+
+    def served(did, _):
+        begun.release()
+        return did != bob.did or go_on.wait(10)
+
+    monkeypatch.setattr(OUTSIDE, "repository", served)
+    repository = Repository.parse("https://example.org/slow.git")
+    with ThreadPoolExecutor() as pool:
+        for _ in range(NUMBERS.git_fetches_at_once // 2):
+            pool.submit(fetch, bob, repository)
+            assert begun.acquire(timeout=10)
+        with pytest.raises(Refusal, match="DMS_GIT_FETCHES_AT_ONCE"):
+            fetch(bob, repository)
+        assert fetch(charlie, repository)
+        go_on.set()
