@@ -250,13 +250,13 @@ def peers_self(call: Call, request: Empty) -> PeerAddrInfoResponse:
 @behavior("/dms/node/peers/dht", request=Empty, response=PeersDhtResponse)
 def peers_dht(call: Call, request: Empty) -> PeersDhtResponse:
     """List the peers in the routing table of the DHT."""
-    return PeersDhtResponse(peers=network_view.seen("dht"))
+    return PeersDhtResponse(peers=network_view.table("dht", []))
 
 
 @behavior("/dms/node/peers/score", request=Empty, response=PeerScoreResponse)
 def peers_score(call: Call, request: Empty) -> PeerScoreResponse:
     """Show how peers have behaved in gossip, as a score, and what follows from it."""
-    return PeerScoreResponse(score=network_view.seen("score"))
+    return PeerScoreResponse(score=network_view.table("score", {}))
 
 
 @behavior("/dms/node/peers/connect", request=ConnectRequest, response=ConnectResponse, changes=True)

@@ -12,9 +12,7 @@ from node.models import Peer
 from node.outside import Gauge, transport_of
 from node.peers.rules.addresses import AddressRecord, pinned
 from node.peers.rules.delivery import RefusedThere, Unreachable
-from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services import hello
-from node.peers.services.host import host_await
 from node.peers.services.peers import own_record, peer_learn
 from node.peers.services.sending import Answer, Destination, ask, destination, of_peer
 
@@ -32,8 +30,6 @@ def connect(text: str) -> Connected:
 
     Unreachable names the step that failed, RefusedThere means that the site refuses, Refusal that `text` names no site.
     """
-    if is_multiaddr(text):
-        host_await()
     to = destination(text)
     if to.own:
         raise Refusal("own_site", "this is the site itself", status=409)

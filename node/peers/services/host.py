@@ -15,7 +15,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.models import NetworkHost, Node
+from node.models import NetworkHost, Node, Peer
 from node.outside import OUTSIDE
 from node.pages.live import changed
 from node.peers.rules.delivery import Unreachable
@@ -77,17 +77,25 @@ T = TypeVar("T")
 ALONE = "this site uses only HTTPS"
 
 
+def _put_off() -> bool:
+    """Say whether the supervisor still waits with the network worker."""
+    return bool(os.environ.get(LATER)) and not settings.DMS_HOME.network_needed.exists()
+
+
 def host_need(**_: Any) -> None:
     """Have the supervisor start the network worker if it waits with that until another site is known."""
-    if os.environ.get(LATER) and not settings.DMS_HOME.network_needed.exists():
+    if _put_off():
         settings.DMS_HOME.network_needed.touch()
 
 
 def host_await() -> None:
     """Start the host if it waits for the first other site, and wait until it runs."""
     host_need()
-    until = time.monotonic() + NUMBERS.p2p_start_s
-    while os.environ.get(LATER) and not host_up() and time.monotonic() < until:
+    if not os.environ.get(LATER):
+        return
+    # Count from the demand, so that a host which has failed does not make every later call wait.
+    until = settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s
+    while time.time() < until and not host_up():
         time.sleep(LOOK_S)
 
 
@@ -95,7 +103,7 @@ def state() -> dict[str, Any]:
     """Return the host's `state` (up, down, failed or off), `detail` in words, and `addresses`."""
     if os.environ.get("DMS_P2P", "on").strip().lower() in OFF:
         return {"state": "off", "detail": f"turned off (DMS_P2P): {ALONE}", "addresses": []}
-    if os.environ.get(LATER) and not settings.DMS_HOME.network_needed.exists():
+    if _put_off():
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
@@ -156,6 +164,16 @@ def seen(what: str) -> Any:
         return OUTSIDE.network.seen(what, NUMBERS.peer_connect_timeout_s)
     except Unreachable as fault:
         raise _no_host(fault.detail) from None
+
+
+def table(what: str, nothing: T) -> T:
+    """Return the host's table of peers (`dht`, `score`); `nothing` on a site that has neither a host nor a peer."""
+    if not host_up():
+        if not Peer.objects.exists():
+            return nothing
+        host_await()
+    found: T = seen(what)
+    return found
 
 
 def _no_host(why: str) -> Refusal:

@@ -28,7 +28,7 @@ from node.peers.exclusions import check_not_blocked, check_not_ended
 from node.peers.rules.addresses import address_check, pinned
 from node.peers.rules.delivery import RefusedThere, Unreachable
 from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
-from node.peers.services.host import host_up
+from node.peers.services.host import host_await, host_up
 from node.peers.services.parallel import at_once
 from node.peers.services.peers import peer_failed, peer_seen
 
@@ -170,6 +170,7 @@ def _at_multiaddr(text: str) -> Destination:
     peer = Peer.objects.filter(did=handle.did).first()
     check_not_ended(handle.did)
     check_not_blocked(peer)
+    host_await()  # before the message is signed, which may expire sooner than the host starts
     return Destination(handle, (address,), peer)
 
 
@@ -307,6 +308,8 @@ def carry(
     for attempt in range(rounds) if rounds else itertools.count():
         tried = tuple(addresses)
         for index, address in enumerate(tried):
+            if is_multiaddr(address):
+                host_await()
             left_s = ends_at - time.monotonic()
             if left_s <= 0:
                 break

@@ -1,0 +1,49 @@
+"""A site that knows no other one, and has therefore not started its libp2p host."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from node.actors.registry import REGISTRY
+from tests.e2e.working import onboard_when_free
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with running_site({"DMS_P2P": "on", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as running:
+        onboard_when_free(running)
+        yield running
+
+
+def test_everything_that_reads_without_arguments_answers(site: Site) -> None:
+    behaviors = [
+        entry.path
+        for entry in REGISTRY
+        if not entry.changes and not any(field.is_required() for field in entry.request.model_fields.values())
+    ]
+    routes = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())["paths"]
+    lists = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
+    headers = {"Authorization": f"Bearer {site.token}"}
+    with httpx.Client(base_url=site.url, headers=headers, trust_env=False, timeout=60) as http:
+        answers = {path: http.post(f"/api/v1{path}", json={}) for path in behaviors}
+        answers |= {path: http.get(path) for path in lists}
+    assert {path: answer.text for path, answer in answers.items() if answer.status_code != 200} == {}
+    assert answers["/dms/node/peers/dht"].json() == {"Peers": []}
+    assert answers["/dms/node/peers/score"].json() == {"Score": {}}
+    assert "network" not in {process["name"] for process in site.processes}
+
+
+def test_a_message_to_a_libp2p_address_starts_the_host(site: Site) -> None:
+    with running_site({"DMS_P2P": "on", "DMS_ADVERTISE": "none"}) as other:
+        address = wait_for(lambda: other.ask("/dms/node/peers/self")["listen_addr"], what="its address")
+        other.cli("cap", "grant", site.ask("/dms/node/peers/self")["DID"]["uri"], "/public")
+        pinged = site.ask("/dms/node/peers/ping", Host=address.split(",")[0])
+    assert not pinged.get("Error")
+    assert pinged["RTT"] > 0
