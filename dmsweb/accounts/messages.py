@@ -31,7 +31,7 @@ class RoleSetRequest(Message):
 
     name: str = Field(alias="Name")
     capabilities: list[str] = Field(alias="Capabilities")
-    title: str = Field("", alias="Title", max_length=200)
+    title: str | None = Field(None, alias="Title", max_length=200, description="Without it, the title stays.")
 
 
 class RoleNameRequest(Message):

@@ -184,8 +184,13 @@ def roles() -> list[Role]:
     return built + list(Role.objects.exclude(name__in=BUILT_IN).order_by("name"))
 
 
-def role_set(name: str, capabilities: Iterable[str], title: str = "", *, by: Identity | None = None) -> Role:
-    """Create a role, or change the capabilities of one, which changes the rights of its holders at once."""
+def role_set(
+    name: str, capabilities: Iterable[str], title: str | None = None, *, by: Identity | None = None
+) -> Role:
+    """Create a role, or change the capabilities of one, which changes the rights of its holders at once.
+
+    Without `title`, the role keeps the one that it has.
+    """
     given = list(capabilities)
     reasons = (*name_faults(name), *path_faults(given))
     if reasons:
@@ -204,9 +209,8 @@ def role_set(name: str, capabilities: Iterable[str], title: str = "", *, by: Ide
         present = Role.objects.select_for_update().filter(name=name).first()
         if present is not None:
             may_give(by, present.capabilities, f"the role {name}")
-        role, _ = Role.objects.update_or_create(
-            name=name, defaults={"capabilities": paths, "title": title[:200]}
-        )
+        titled = {} if title is None else {"title": title[:200]}
+        role, _ = Role.objects.update_or_create(name=name, defaults={"capabilities": paths, **titled})
         _renew(role)
     return role
 

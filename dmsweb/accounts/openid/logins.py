@@ -22,7 +22,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import audit, identity_for_user
 from dmsweb.accounts.live import identity_changed
 from dmsweb.accounts.models import User
-from dmsweb.accounts.openid.rules.groups import groups_in, role_for, teams_for
+from dmsweb.accounts.openid.rules.groups import EVERYBODY, for_everybody, groups_in, role_for, teams_for
 from dmsweb.accounts.roles import role_assign, role_get, role_of
 
 logger = logging.getLogger(__name__)
@@ -38,7 +38,8 @@ def provider_logged_in(request: HttpRequest, user: User, sociallogin: Any = None
         return
     told = sociallogin.account.extra_data
     if settings.OIDC_GROUPS:
-        groups_apply(user, groups_in(told, settings.OIDC_GROUPS_CLAIM), address_of(request))
+        groups = groups_in(told, settings.OIDC_GROUPS_CLAIM, omits_empty=settings.OIDC_OMITS_EMPTY_GROUPS)
+        groups_apply(user, groups, address_of(request))
     # The login ends after this time, because not every provider announces that it has locked somebody out.
     request.session.set_expiry(timezone.now() + timedelta(seconds=NUMBERS.oidc_login_max_s))
     UserSession.objects.create_from_request(request)
@@ -46,14 +47,26 @@ def provider_logged_in(request: HttpRequest, user: User, sociallogin: Any = None
     UserSession.objects.filter(session_key=request.session.session_key).update(data={PROVIDER: follows})
 
 
-def groups_apply(user: User, groups: frozenset[str], address: str) -> None:
-    """Give the person the role and the teams of their groups. What cannot be given is logged and left out."""
-    identity = identity_for_user(user)
+def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> None:
+    """Give the person the role and the teams of their groups. What cannot be given is logged and left out.
+
+    If the groups are unknown (None), the person loses nothing.
+    """
+    identity, rules = identity_for_user(user), settings.OIDC_GROUPS
+    if groups is None:
+        if any(rule.group != EVERYBODY for rule in rules):
+            text = (
+                "the identity provider sent no list of groups in the claim %s: %s keeps their role and teams"
+            )
+            logger.warning(text, settings.OIDC_GROUPS_CLAIM, user)
+        places = TeamMembership.objects.filter(identity=identity).select_related("team__organisation")
+        rules = for_everybody(rules, role_of(identity), {str(place.team) for place in places})
+        groups = frozenset()
     with recording() as recorder, transaction.atomic():
-        role = role_for(settings.OIDC_GROUPS, groups)
+        role = role_for(rules, groups)
         if role is not None and role != role_of(identity):
             _attempt(lambda: role_assign(user, role), f"the role {role} for {user}")
-        for name, place in teams_for(settings.OIDC_GROUPS, groups).items():
+        for name, place in teams_for(rules, groups).items():
             _attempt(lambda name=name, place=place: _team(identity, name, place), f"{name} for {user}")
     if changes := recorder.document():
         identity_changed(identity)

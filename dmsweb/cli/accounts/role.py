@@ -26,10 +26,11 @@ def listing(session: Session) -> None:
 )
 @click.argument("name")
 @click.argument("paths", nargs=-1, required=True, metavar="PATH...")
-@click.option("--title", default="", help="A sentence that says what the role is for.")
-def add(session: Session, name: str, paths: tuple[str, ...], title: str) -> None:
+@click.option("--title", help="A sentence that says what the role is for; default: the one that it has.")
+def add(session: Session, name: str, paths: tuple[str, ...], title: str | None) -> None:
     """Invoke /dms/role/set."""
-    answer = ask(session, "/dms/role/set", {"Name": name, "Capabilities": list(paths), "Title": title})
+    titled = {} if title is None else {"Title": title}
+    answer = ask(session, "/dms/role/set", {"Name": name, "Capabilities": list(paths), **titled})
     session.show(
         answer,
         lambda out: out.line(f"the role {name} has the capabilities {' '.join(answer['Capabilities'])}"),

@@ -19,7 +19,7 @@ from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.rules.claims import claims_of
 from dmsweb.accounts.openid.rules.discovery import Distrusted, discovered
 from dmsweb.accounts.openid.rules.groups import GroupRule, group_rules
-from dmsweb.accounts.roles import role_of, role_set
+from dmsweb.accounts.roles import role_assign, role_of, role_set
 from tests.support.identity_provider import KEY_ID, identity_provider
 from tests.unit.dmsweb.conftest import PASSWORD
 
@@ -108,6 +108,63 @@ def test_groups_give_roles_and_teams_at_each_login(people, provider, settings):
     SocialAccount.objects.update(user=people.alice)
     assert log_in(Client(), provider)["Location"] == "/"
     assert role_of(alice) == "admin"
+
+
+OVERAGE = {
+    "_claim_names": {"groups": "src1"},
+    "_claim_sources": {"src1": {"endpoint": "https://idp.example"}},
+}
+KEPT, LOST = ("operator", {"lab/vision": "deployer"}), ("viewer", {})
+
+
+def after_login(people, provider) -> tuple[str, dict[str, str]]:
+    assert log_in(Client(), provider)["Location"] == "/"
+    bob = people.identity("bob")
+    return role_of(bob), {str(row.team): row.role.name for row in TeamMembership.objects.filter(identity=bob)}
+
+
+@pytest.fixture
+def lab(people, provider) -> None:
+    connected(people, provider)
+    organisation_new(people.identity("alice"), "lab")
+    team_new(people.identity("alice"), "lab/vision")
+
+
+@pytest.mark.parametrize(
+    ("claims", "userinfo", "omits_empty", "wanted"),
+    [
+        ({}, {}, False, KEPT),
+        ({"groups": None}, {"groups": None}, False, KEPT),
+        ({"groups": ["staff"]}, {"groups": {"staff": 1}}, False, KEPT),
+        ({"groups": [{"name": "staff"}]}, {}, True, KEPT),
+        (OVERAGE, {}, True, KEPT),
+        ({"hasgroups": True}, {}, True, KEPT),
+        (OVERAGE, {"groups": []}, False, LOST),
+        ({"groups": []}, {}, False, LOST),
+        ({}, {}, True, LOST),
+    ],
+)
+def test_a_role_and_teams_go_only_if_the_provider_says_so(
+    people, provider, lab, settings, claims, userinfo, omits_empty, wanted
+):
+    settings.OIDC_GROUPS = group_rules("staff=operator; staff=lab/vision:deployer")
+    settings.OIDC_OMITS_EMPTY_GROUPS = omits_empty
+    provider.changed_userinfo = {"groups": ["staff"]}
+    assert after_login(people, provider) == KEPT
+    provider.changed_claims, provider.changed_userinfo = claims, userinfo
+    assert after_login(people, provider) == wanted
+
+
+def test_without_groups_the_rules_for_everybody_only_add(people, provider, lab, settings):
+    role_assign(people.bob, "viewer")
+    settings.OIDC_GROUPS = group_rules("guests=viewer; *=deployer")
+    assert after_login(people, provider) == ("viewer", {})
+    settings.OIDC_GROUPS = group_rules("staff=operator; *=deployer; staff=lab/vision:deployer; *=lab/vision")
+    assert after_login(people, provider) == ("deployer", {"lab/vision": "viewer"})
+    provider.changed_userinfo = {"groups": ["staff"]}
+    assert after_login(people, provider) == KEPT
+    provider.changed_userinfo = {}
+    assert after_login(people, provider) == KEPT
 
 
 def test_groups_are_written_as_the_manual_says():

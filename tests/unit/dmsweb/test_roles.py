@@ -247,3 +247,15 @@ def test_a_running_site_renews_the_tokens_of_roles_for_ever(people):
     assert renewed.token.expires_at > half
     # Once, and the one before it runs out.
     assert Token.objects.filter(owner=people.identity("bob"), revoked_at=None).count() == 2
+
+
+def test_a_role_keeps_its_title_unless_another_is_given(people):
+    def title(**more: str) -> str:
+        asked = {"Name": "lead", "Capabilities": ["/dms/node/status"], **more}
+        answer = invocation.invoke(
+            identity=people.identity("alice"), path="/dms/role/set", payload=asked, source="rest"
+        )
+        return str(answer.wire()["Title"])
+
+    assert title(Title="Leads a group") == title() == "Leads a group"
+    assert title(Title="") == ""

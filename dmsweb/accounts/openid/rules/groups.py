@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -37,12 +37,26 @@ def group_rules(text: str) -> tuple[GroupRule, ...]:
     return tuple(found)
 
 
-def groups_in(told: dict[str, Any], claim: str) -> frozenset[str]:
-    """Return the groups that the provider names, in the ID token or among what it says about the person."""
-    found = (told.get(part, {}).get(claim) for part in ("userinfo", "id_token"))
-    given: Any = next((value for value in found if value is not None), [])
-    listed: list[Any] = [given] if isinstance(given, str) else given if isinstance(given, list) else []
-    return frozenset(value for value in listed if isinstance(value, str))
+def groups_in(told: dict[str, Any], claim: str, *, omits_empty: bool = False) -> frozenset[str] | None:
+    """Return the groups that the provider names, in the ID token or among what it says about the person.
+
+    None means that it does not say. `omits_empty`: this provider leaves the claim out for a person without groups.
+    """
+    parts = [told.get(part, {}) for part in ("userinfo", "id_token")]
+    given = [part[claim] for part in parts if part.get(claim) is not None]
+    for value in given:
+        listed = [value] if isinstance(value, str) else value
+        if isinstance(listed, list) and all(isinstance(name, str) for name in listed):
+            return frozenset(listed)
+    if omits_empty and not given and not any(_kept_elsewhere(part, claim) for part in parts):
+        return frozenset()
+    return None
+
+
+def _kept_elsewhere(claims: dict[str, Any], claim: str) -> bool:
+    """Say whether the provider only refers to the groups, as Microsoft Entra does when they are too many."""
+    names = claims.get("_claim_names")
+    return bool(claims.get("hasgroups")) or (isinstance(names, dict) and claim in names)
 
 
 def role_for(rules: Iterable[GroupRule], groups: frozenset[str]) -> str | None:
@@ -59,6 +73,22 @@ def teams_for(rules: Iterable[GroupRule], groups: frozenset[str]) -> dict[str, s
     for rule in rules:
         if rule.team and found.get(rule.team) is None:
             found[rule.team] = rule.role if _fits(rule, groups) else None
+    return found
+
+
+def for_everybody(rules: Iterable[GroupRule], role: str, teams: Container[str]) -> list[GroupRule]:
+    """Return the rules that may apply to a person with this role and these teams, whose groups are unknown.
+
+    These are the rules for everybody, where they take nothing away that a group or an administrator may have given.
+    """
+    found: list[GroupRule] = []
+    raises = role in ("", VIEWER)
+    for rule in rules:
+        if rule.group != EVERYBODY:
+            # The person may be a viewer because this rule holds their group down.
+            raises = raises and bool(rule.team or rule.role != VIEWER)
+        elif rule.team not in teams if rule.team else raises:
+            found.append(rule)
     return found
 
 
