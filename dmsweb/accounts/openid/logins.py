@@ -60,7 +60,7 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
             )
             logger.warning(text, settings.OIDC_GROUPS_CLAIM, user)
         places = TeamMembership.objects.filter(identity=identity).select_related("team__organisation")
-        rules = for_everybody(rules, role_of(identity), {str(place.team) for place in places})
+        rules = tuple(for_everybody(rules, role_of(identity), {str(place.team) for place in places}))
         groups = frozenset()
     with recording() as recorder, transaction.atomic():
         role = role_for(rules, groups)
