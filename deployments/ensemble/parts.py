@@ -8,7 +8,7 @@ from typing import Any
 
 from capabilities.rules.version import reaches
 from deployments.ensemble.binding import is_loopback
-from deployments.ensemble.members.container import KEEPING
+from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
 from deployments.ensemble.model import (
     END,
     IMAGE,
@@ -56,7 +56,7 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
     allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
     """
-    if not reaches(version, "0.3.0"):
+    if not reaches(version, KEEPING_SINCE):
         ensemble = replace(
             ensemble, allocations={name: _unkept(spec) for name, spec in ensemble.allocations.items()}
         )

@@ -32,6 +32,7 @@ from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
 from deployments.rules import states
 from deployments.selectors import warnings_of
+from deployments.volume.unnamed import going_with
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
@@ -110,10 +111,11 @@ class DeploymentPage:
     def deletion(self) -> str:
         """The sentences that say what a deletion removes and what stays."""
         allocations = f"{self.allocations_total} allocation{'s' if self.allocations_total != 1 else ''}"
+        lost = ", ".join(going_with(self.deployment))
         return (
             f"This deletes its {self.events_total} events, {self.bids.total} bids and the logs and samples of "
             f"{allocations} for good. A short record of each started allocation stays: who ran what, where and when."
-        )
+        ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
 
     @property
     def before_running(self) -> bool:

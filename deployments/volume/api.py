@@ -35,6 +35,9 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
             "site",
             "owner",
             "team",
+            "deployment_name",
+            "allocation_name",
+            "destination",
             "used_bytes",
             "measured_at",
             "mounted_at",
@@ -50,7 +53,7 @@ class VolumeViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}
     serializer_class = VolumeSerializer
     queryset = Volume.objects.none()
-    filterset_fields: ClassVar = ["name", "node__name"]
+    filterset_fields: ClassVar = ["name", "node__name", "deployment_name"]
     ordering_fields: ClassVar = ["name", "used_bytes", "created_at", "mounted_at"]
     search_fields: ClassVar = ["name", "owner__name", "owner__did"]
     ordering: ClassVar = ["-used_bytes", "pk"]

@@ -14,6 +14,7 @@ from deployments.outside import Command
 from deployments.remote.volume import services as elsewhere
 from deployments.volume import removal
 from deployments.volume.messages import (
+    Declared,
     VolumeAssignRequest,
     VolumeDeleteRequest,
     VolumeDeleteResponse,
@@ -158,11 +159,13 @@ def _find(call: Call, request: VolumeInfoRequest) -> Volume:
 
 
 def _item(row: Volume, users: list[str]) -> VolumeItem:
+    declared = Declared(deployment=row.deployment_name, allocation=row.allocation_name, path=row.destination)
     return VolumeItem(
         id=row.pk,
         name=row.name,
         node=row.node.name,
         site=row.node.site,
+        unnamed=declared if row.deployment_name else None,
         missing=row.missing_at is not None,
         disputed=row.disputed,
         owner=row.owner.did if row.owner else "",

@@ -17,6 +17,14 @@ class VolumeListRequest(Message):
     limit: int = Field(1_000, alias="Limit", ge=1, le=1_000)
 
 
+class Declared(Message):
+    """What declares an unnamed volume. It goes with its owner's last deployment of that name."""
+
+    deployment: str = Field(alias="Deployment", description="Name of the deployments.")
+    allocation: str = Field(alias="Allocation")
+    path: str = Field(alias="Path")
+
+
 class VolumeItem(Message):
     """A volume with its owner, its size, and the unfinished allocations that mount it."""
 
@@ -24,6 +32,7 @@ class VolumeItem(Message):
     name: str = Field(alias="Name")
     node: str = Field(alias="Node")
     site: str = Field("", alias="Site", description="DID of the site of its node; empty: this one.")
+    unnamed: Declared | None = Field(None, alias="Unnamed", description="Null for a volume with a name.")
     missing: bool = Field(False, alias="Missing", description="Its files are gone.")
     disputed: bool = Field(
         False, alias="Disputed", description="Several people used it; an administrator says whose it is."

@@ -102,6 +102,11 @@ def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
         for name in {volume_name(one) for one in volumes_of or ()}:
             if place := places.get((node_id, owner_id, name)):
                 found[place].append(key)
+    # Only another site knows what its images declare, and tells which allocation had an unnamed volume last.
+    told = {row.pk: row.last_allocation for row in volumes if row.deployment_name and row.stored_as}
+    unfinished = set(rows.filter(pk__in=told.values()).values_list("pk", flat=True))
+    for place, key in told.items():
+        found[place] += [key] if key in unfinished else []
     for row in volumes:
         if row.name == FILES_VOLUME:
             found[row.pk] = bundles_used_by(row.owner_id)
@@ -116,7 +121,14 @@ def _waits_for(one: Unplaced, volume: Volume) -> bool:
         return False
     if volume.name == FILES_VOLUME:
         return bool(bundles_of(one.spec["execution"]["params"]))
-    return one.may_come_to(volume.node) and volume.name in map(volume_name, one.spec.get("volume", ()))
+    declares = one.deployment_name == volume.deployment_name and one.key.endswith(
+        f".{volume.allocation_name}"
+    )
+    return one.may_come_to(volume.node) and (declares or bool(_items_for(volume, one.spec)))
+
+
+def _items_for(volume: Volume, spec: Mapping[str, Any]) -> list[Mapping[str, Any]]:
+    return [item for item in spec.get("volume") or () if volume_name(item) == volume.name]
 
 
 def bundles_used_by(owner_id: int | None) -> list[str]:
@@ -147,6 +159,7 @@ def mounts_of(volume: Volume) -> list[Mounted]:
     waiting = [one for one in unplaced([volume.owner_id or 0]) if _waits_for(one, volume)]
     users = [(*row, False) for row in placed]
     users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
+    declared = [{"mount_destination": volume.destination}] if volume.deployment_name else []
     return [
         Mounted(
             key,
@@ -159,8 +172,7 @@ def mounts_of(volume: Volume) -> list[Mounted]:
             int((spec.get("granted") or spec["resources"]).get("disk", {}).get("size") or 0),
         )
         for key, deployment_id, deployment_name, spec, waits in users
-        for item in spec.get("volume") or ()
-        if volume_name(item) == volume.name
+        for item in _items_for(volume, spec) or declared
     ]
 
 

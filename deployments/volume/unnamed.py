@@ -126,6 +126,17 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     return name
 
 
+def going_with(deployment: Deployment) -> list[str]:
+    """Return the names of the unnamed volumes that the deletion of a deployment would take along."""
+    alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, delete_wanted=False)
+    if deployment.person or alike.exclude(pk=deployment.pk).exists():
+        return []
+    rows = Volume.objects.filter(
+        owner=deployment.owner_id, deployment_name=deployment.name, delete_wanted=False
+    )
+    return list(rows.values_list("name", flat=True))
+
+
 def _abandoned() -> QuerySet[Volume]:
     """Return the unnamed volumes whose owner has no deployment of their name any more."""
     left = Deployment.objects.filter(

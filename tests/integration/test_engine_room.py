@@ -24,6 +24,7 @@ from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.allocation import services as run
+from workers.allocation.request import work_dir
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError, State
 from workers.log.source import AllocationLogs, folder_of, keep_logs
@@ -178,7 +179,7 @@ def test_an_ended_allocation_leaves_no_folder(node: Node) -> None:
         return status_of(row) == states.COMPLETED
 
     wait_for(ended, what="its end")
-    assert not run.work_dir(row).exists()
+    assert not work_dir(row).exists()
 
 
 def test_a_sweep_does_not_end_a_deployment_that_still_has_something_on_the_machine(

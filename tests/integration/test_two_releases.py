@@ -10,6 +10,7 @@ import pytest
 
 from tests.integration.test_across import WEB, deploy, ensemble, held, peer_of, plan, shut, where, written
 from tests.integration.test_volumes_across import two_people_stay_apart
+from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
@@ -72,6 +73,13 @@ def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, 
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
     ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
     assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
+
+
+def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed, tmp_path: Path) -> None:
+    finn = Person.added(bed.sites[0], "finn", tmp_path)
+    key, _ = finn.keeps(bed.sites[1])
+    assert "loses all files that are not in a named volume" in finn.get(f"/deployments/{key}/events/").text
+    finn.cli("stop", key, "--wait")
 
 
 def test_an_ended_site_is_served_no_longer(bed: Bed, tmp_path: Path) -> None:

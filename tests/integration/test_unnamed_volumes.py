@@ -17,6 +17,7 @@ from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
 from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
+from deployments.volume.unnamed import going_with
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
@@ -116,6 +117,7 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     shop.stop(second)
     deployments_delete([second.pk], actor="")
     assert not Volume.objects.filter(delete_wanted=True).exists()
+    assert going_with(first) == list(Volume.objects.values_list("name", flat=True))
     deployments_delete([first.pk], actor="")
     assert Volume.objects.filter(delete_wanted=True).count() == 2
 

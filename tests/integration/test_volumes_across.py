@@ -51,3 +51,31 @@ def test_nothing_starts_on_a_volume_that_the_provider_has_lost(idle: Bed, tmp_pa
     assert refused["status"] == "Failed" and "volume delete diary" in refused["reason"]
     cleo.cli("volume", "delete", "diary")
     assert cleo.writes("diary", there) == (False, ["cleo"])
+
+
+def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_home(
+    idle: Bed, tmp_path: Path
+) -> None:
+    here, there, _ = idle.sites
+    dora, emil = (Person.added(here, name, tmp_path) for name in ("dora", "emil"))
+    key, notes = dora.keeps(there)
+    assert notes == ["dora"]
+    (listed,) = wait_for(dora.volumes, what="the volume to be listed").values()
+    assert (listed["site"], listed["deployment_name"], listed["destination"]) == (there.did, "diary", "/data")
+    assert "is mounted by" in dora.cli("volume", "delete", listed["name"], check=False).stderr
+    dora.cli("stop", key, "--wait")
+    assert emil.keeps(there)[1] == ["emil"]
+    emil.cli("stop", "diary", "--wait")
+
+    there.cli("prune", "--all", "--all-owners")
+    dora.cli("start", key, "--wait")
+    assert dora.notes(key) == ["dora"] * 2
+    # Nothing names the provider, and their own site has room.
+    assert dora.keeps(None, "--replace")[1] == ["dora"] * 3
+
+    dora.cli("stop", "diary", "--wait")
+    dora.cli("prune", "--all")
+    wait_for(
+        lambda: len(list(there.home.glob("work/volumes/*/diary_*"))) == 1, what="the deletion", timeout_s=90
+    )
+    assert not dora.volumes() and len(emil.volumes()) == 1

@@ -12,15 +12,11 @@ from __future__ import annotations
 
 import functools
 import logging
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from typing import Any
 
-from django.conf import settings
 from django.db import Error as DatabaseFault
 from django.utils import timezone
 
@@ -36,23 +32,20 @@ from deployments.allocation.services.lifecycle import (
     ending_continues,
     let_go,
     must_stop,
-    renew,
     with_execution,
 )
 from deployments.allocation.services.recovery import containers_kept, noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, executions_settling
-from deployments.ensemble.document import allocation_of, ensemble_of
+from deployments.ensemble.document import allocation_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.ended_jobs import stop_grace_s
 from deployments.rules import states
-from deployments.rules.confinement import violations
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy
-from node.allowance.services import allowed_to, way_to
 from node.logger.rules.context import about, bind
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
@@ -61,26 +54,23 @@ from node.models import Node
 from node.selectors import local_ids
 from node.wake import HERE, NETWORK, wake
 from node.workers.rules import on_worker_node
+from workers.allocation.request import request_of
 from workers.executors.base import (
     Cause,
     Execution,
-    ExecutionRequest,
     Executor,
     ExecutorError,
-    PortBinding,
     State,
 )
 from workers.executors.registry import executors
 from workers.files.fetching import with_files
 from workers.files.results import KEEP_RESULTS, keep_results
 from workers.health.runner import ALARM
-from workers.image.cleaning import full_for, with_room
+from workers.image.cleaning import with_room
 from workers.log.source import keep_logs
 from workers.runtime.threads import BURST_IDLE_S, ThreadPool
 from workers.secret.fetching import Awaited, with_secrets
-from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
-from workers.volume.people import as_person
 from workers.volume.services import SIZES, volume_awaited
 from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
@@ -110,7 +100,6 @@ def advance_in_thread(deployment_id: str) -> None:
 
 
 logger = logging.getLogger(__name__)
-PROGRESS_EVERY_S = 0.5
 # Executions that have ended and are being removed right now, each with its deployment.
 REMOVING: dict[str, str] = {}
 # Executions whose end was reported before their row said that they run. `allocation_start` looks at them again.
@@ -125,92 +114,6 @@ def executor_of(allocation: Allocation) -> Executor:
             Cause.START_FAILED, f"executor {allocation.executor} is not available on this node"
         )
     return found
-
-
-def work_dir(allocation: Allocation) -> Path:
-    """Return the folder for files of the current attempt. An executor that uses it makes and removes it."""
-    path: Path = settings.DMS_HOME.path("work", "allocations", allocation.execution_id)
-    return path
-
-
-def request_of(allocation: Allocation) -> ExecutionRequest:
-    """Return the request that tells the executor how to start the allocation."""
-    spec = allocation_of(allocation.name, allocation.spec)
-    granted = Resources.parse(allocation.spec["granted"])
-    most = most_of(allocation, spec, granted)
-    scripts = ensemble_of(allocation.deployment.ensemble).scripts if spec.provision else {}
-    allowances = allowed_to(allocation.node, allocation.owner)
-    _refuse_forbidden(allocation, spec.execution.params, allowances)
-    last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
-
-    def progress(text: str) -> None:
-        nonlocal last
-        now = time.monotonic()
-        if now - last >= PROGRESS_EVERY_S:
-            last = now
-            renew(allocation, lease_s=NUMBERS.step_lease_s, progress=text)
-
-    def cancelled() -> bool:
-        nonlocal last
-        now = time.monotonic()
-        if now - last >= NUMBERS.step_lease_s / 3:
-            # This question also proves that the start is alive: a provision script may be silent for minutes.
-            last = now
-            renew(allocation, lease_s=NUMBERS.step_lease_s)
-        return bool(must_stop(allocation.pk))
-
-    mounted = mounts(
-        [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")],
-        home=settings.DMS_HOME.root,
-        owner_did=allocation.owner.did,
-        allowances=allowances,
-    )
-    return ExecutionRequest(
-        execution_id=allocation.execution_id,
-        allocation_id=allocation.pk,
-        deployment_id=allocation.deployment_id,
-        attempt=allocation.attempt,
-        node_did=allocation.node.identity.did,
-        owner_did=allocation.keeper,
-        type=allocation.type,
-        params=as_person(spec.execution.params, allocation, mounted, settings.DMS_HOME.root),
-        cpu_centicores=granted.cpu_centicores,
-        ram_bytes=granted.ram_bytes,
-        disk_bytes=granted.disk_bytes,
-        cpu_limit_centicores=most.cpu_centicores,
-        ram_limit_bytes=most.ram_bytes,
-        disk_limit_bytes=most.disk_bytes,
-        gpus=tuple(gpu.document() for gpu in granted.gpus),
-        ports=tuple(
-            PortBinding(port["public"], port["private"], port["protocol"], port.get("address", ""))
-            for port in allocation.ports
-        ),
-        mounts=mounted,
-        # With the files that have filled its disk, it would end again at once.
-        resumes=allocation.reason != Cause.DISK_LIMIT,
-        dns_name=allocation.dns_name,
-        scripts=tuple((name, scripts[name]) for name in spec.provision),
-        work_dir=work_dir(allocation),
-        allowances=allowances,
-        of_other_site=bool(allocation.deployment.site),
-        for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
-        too_large=partial(full_for, allocation.node, allocation.owner_id),
-        progress=progress,
-        cancelled=cancelled,
-    )
-
-
-def _refuse_forbidden(allocation: Allocation, params: Mapping[str, Any], allowances: frozenset[str]) -> None:
-    """Check the allowances again at each start: one may have been withdrawn since the placement."""
-    volumes = allocation.spec.get("volume", ())
-    own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
-    asked = partial(
-        violations, params, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
-    )
-    if asked():
-        reasons = asked(way=way_to(allocation.node, allocation.owner))
-        detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
-        raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {reasons[0].hint}")
 
 
 @about("allocation")

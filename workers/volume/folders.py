@@ -68,18 +68,13 @@ def named_folder(home: Path, owner_did: str, name: str) -> Path:
     try:
         parent = os.open(folder, flags)
         try:
-            made = False
             with suppress(FileExistsError):
                 os.mkdir(name, 0o700, dir_fd=parent)
-                made = True
-            opened = os.open(name, flags, dir_fd=parent)
-            try:
-                if made:
-                    # Images run as any user. The folder above is private, so only the workload gets access. Later the
-                    # rights are what the workload has made of them: some databases insist on theirs.
-                    os.fchmod(opened, 0o777)
-            finally:
-                os.close(opened)
+                # Images run as any user. The folder above is private, so only the workload gets access. Later the
+                # rights are what the workload has made of them: some databases insist on theirs.
+                os.chmod(name, 0o777, dir_fd=parent)  # noqa: S103
+            # O_PATH needs no right to read it: a database closes its folder to a site that does not run as root.
+            os.close(os.open(name, flags | os.O_PATH, dir_fd=parent))
         finally:
             os.close(parent)
     except OSError as error:

@@ -34,6 +34,7 @@ KEEP: Final = "keep_container"
 UNNAMED: Final = "unnamed_volumes"
 # Every compose file has these, and sites of earlier releases must go on running such files. They run them without.
 KEEPING: Final = frozenset({KEEP, UNNAMED})
+KEEPING_SINCE: Final = "0.3.0"
 EXPOSE: Final = "expose"
 EXPOSED: fragments.Schema = fragments.items(
     {"type": "integer", "minimum": 1, "maximum": MAX_PORT},

@@ -19,6 +19,7 @@ from deployments.bids.rules.request import needed
 from deployments.bids.services.bid_terms import hosts_of
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
+from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.parts import addresses_of, with_environment
 from deployments.models import Allocation, Bid, Deployment, Share
@@ -27,7 +28,7 @@ from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED
 from deployments.rules.reasons import Line, complete
 from deployments.services.timeline import record
-from node.models import Node
+from node.models import Node, Peer
 from node.pages.rules.formats import span
 from node.peers.selectors.names import site_name
 from node.wake import NETWORK, wake
@@ -103,12 +104,22 @@ def shares_allocate(deployment: Deployment, ensemble: Ensemble, shares: Iterable
     Allocation.objects.bulk_create(rows)
     tell_addresses(deployment, ensemble)
     for share in listed:
+        _note_unkept(deployment, share, [row for row in rows if row.node.site == share.site])
         # Count the site's silence from now on: it had no messages while the other sites committed.
         now = timezone.now()
         Share.objects.filter(pk=share.pk, state=State.COMMITTED).update(
             state=State.ALLOCATING, next_at=now, heard_at=now
         )
         share_wake(share)
+
+
+def _note_unkept(deployment: Deployment, share: Share, rows: Iterable[Allocation]) -> None:
+    """Say on the timeline if a site of an earlier release runs containers that should keep their files."""
+    names = [row.name for row in rows if KEEPING & row.spec["execution"]["params"].keys()]
+    peer = Peer.objects.filter(did=share.site).first() if names else None
+    if peer is not None and not peer.reaches(KEEPING_SINCE):
+        lost = f"a restart of {', '.join(names)} loses all files that are not in a named volume"
+        record(deployment, "notice", f"{peer} runs a release before {KEEPING_SINCE}: {lost}")
 
 
 def ports_told(told: Mapping[str, Any], spec: NodeSpec, name: str) -> list[dict[str, Any]]:

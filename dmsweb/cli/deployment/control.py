@@ -73,7 +73,11 @@ def _ended_line(answer: dict[str, Any]) -> str:
     return words.get(outcome, outcome)
 
 
-@verb("delete", help="Delete a deployment that has ended, with its logs and timeline.")
+@verb(
+    "delete",
+    help="Delete a deployment that has ended, with its logs and timeline. "
+    "The last one of its name takes its unnamed volumes along.",
+)
 @click.argument("deployment", shell_complete=deployment_names)
 def delete(session: Session, deployment: str) -> None:
     """Invoke /dms/node/deployment/delete."""
@@ -84,7 +88,9 @@ def delete(session: Session, deployment: str) -> None:
 
 
 @verb(
-    "prune", help="Delete all your ended deployments (--all), or those that ended before a time (--before)."
+    "prune",
+    help="Delete all your ended deployments (--all), or those that ended before a time (--before). "
+    "Unnamed volumes go with the last deployment of their name.",
 )
 @click.option(
     "--before",

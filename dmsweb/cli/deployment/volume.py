@@ -11,7 +11,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, about, verb, verbs
 
-volume = verbs("volume", help="List, show or delete volumes. A volume stays until somebody deletes it.")
+volume = verbs("volume", help="List, show or delete volumes. A named volume stays until somebody deletes it.")
 
 
 def _size(bytes_: int) -> str:
@@ -41,7 +41,7 @@ def listing(session: Session, node: str) -> None:
     def people(out: Output) -> None:
         rows = [
             [
-                item["Name"],
+                item["Name"] + (" (unnamed)" if item.get("Unnamed") else ""),
                 _content(item),
                 item["Node"],
                 _owner(item),
@@ -116,6 +116,9 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             ("created", moment(answer["CreatedAt"])),
             ("owner's disk quota", f"{_size(answer['QuotaUsedBytes'])}, {limit}".replace(", of", " of")),
         ]
+        if unnamed := answer.get("Unnamed"):
+            goes = f"goes with the last deployment called {unnamed['Deployment']}"
+            rows.insert(1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']}; {goes}"))
         for title, text in rows:
             out.line(f"{title + ':':20} {text}")
         if not answer["Mounts"]:

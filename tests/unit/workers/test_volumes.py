@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -9,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
 from workers.volume.folders import mounts, named_folder, owner_folder, used_bytes
 
@@ -25,6 +28,22 @@ def refused(home: Path, allowances: tuple[str, ...] = (), **volume: Any) -> Caus
     with pytest.raises(ExecutorError) as refusal:
         made(home, allowances, **volume)
     return refusal.value.cause
+
+
+def test_a_site_without_root_mounts_a_volume_that_a_database_has_closed() -> None:
+    require("root")
+    nobody = 65534
+    with tempfile.TemporaryDirectory() as home:
+        folder = made(Path(home), src="data")
+        for path in (home, *Path(home).rglob("*")):
+            os.chown(path, nobody, nobody)
+        os.chown(folder, 70, 70)
+        folder.chmod(0o700)
+        os.seteuid(nobody)
+        try:
+            assert made(Path(home), src="data") == folder
+        finally:
+            os.seteuid(0)
 
 
 def test_named_volumes_belong_to_their_owner(tmp_path: Path) -> None:

@@ -187,15 +187,7 @@ class DockerExecutor(Defaults):
             if document.get("State") in LISTED_STATES and node_did == self._node_did:
                 executions.append(self.inspect(execution_id))
                 continue
-            executions.append(
-                Execution(
-                    execution_id=execution_id,
-                    allocation_id=str(marks.get(f"{LABEL}.allocation", "")),
-                    deployment_id=str(marks.get(f"{LABEL}.deployment", "")),
-                    state=state.STATES.get(str(document.get("State")), State.EXITED),
-                    priv_addr=state.address(document),
-                )
-            )
+            executions.append(state.listed(document, execution_id))
         return [execution for execution in executions if execution.state is not State.GONE]
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
@@ -237,8 +229,7 @@ class DockerExecutor(Defaults):
 
     def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
         """Copy the engine's anonymous volumes of an ended container, which would go with it, into unnamed volumes."""
-        document = self._document(execution_id)
-        if document is not None and document["Config"].get("Image") != self.own_image:
+        if document := self._document(execution_id):
             volumes.rescue(self._engine, document, unnamed, alive)
 
     def _forget(self, execution_id: str) -> None:

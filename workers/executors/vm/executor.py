@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property
 
@@ -16,6 +16,7 @@ from workers.executors.base import (
     ExecutionRequest,
     ExecutorError,
     ExternalContainer,
+    Unnamed,
 )
 from workers.executors.docker.executor import DockerExecutor
 from workers.executors.docker.network import locked
@@ -88,6 +89,9 @@ class VmExecutor(DockerExecutor):
     def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
         """Raise ExecutorError: the files are on the guest's own disk."""
         raise ExecutorError(Cause.GONE, "a virtual machine keeps its files to itself: use SSH")
+
+    def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
+        """Do nothing: a guest's disk goes with its attempt, unless the ensemble mounts a volume for it."""
 
     def _not_started(self, execution_id: str) -> tuple[Cause, str] | None:
         """Return `start_failed` with the reason that `start-guest` gives when it cannot make a disk."""

@@ -54,6 +54,18 @@ def kind(document: Mapping[str, Any]) -> str:
     return str(marks.get(f"{LABEL}.type", ""))
 
 
+def listed(document: Mapping[str, Any], execution_id: str) -> Execution:
+    """Return the execution of a container in the engine's list, which has neither times nor causes."""
+    marks = document.get("Labels") or {}
+    return Execution(
+        execution_id=execution_id,
+        allocation_id=str(marks.get(f"{LABEL}.allocation", "")),
+        deployment_id=str(marks.get(f"{LABEL}.deployment", "")),
+        state=STATES.get(str(document.get("State")), State.EXITED),
+        priv_addr=address(document),
+    )
+
+
 def execution(
     document: Mapping[str, Any],
     *,

@@ -1,0 +1,120 @@
+"""Turns the row of an allocation into the request with which an executor starts its attempt."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from django.conf import settings
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.lifecycle import (
+    must_stop,
+    renew,
+)
+from deployments.ensemble.document import allocation_of, ensemble_of
+from deployments.models import Allocation
+from deployments.rules.confinement import violations
+from node.allowance.services import allowed_to, way_to
+from node.machine.rules.resources import Resources
+from workers.executors.base import (
+    Cause,
+    ExecutionRequest,
+    ExecutorError,
+    PortBinding,
+)
+from workers.image.cleaning import full_for
+from workers.volume.folders import mounts, owner_folder
+from workers.volume.limits import most_of
+from workers.volume.people import as_person
+
+PROGRESS_EVERY_S = 0.5
+
+
+def work_dir(allocation: Allocation) -> Path:
+    """Return the folder for files of the current attempt. An executor that uses it makes and removes it."""
+    path: Path = settings.DMS_HOME.path("work", "allocations", allocation.execution_id)
+    return path
+
+
+def request_of(allocation: Allocation) -> ExecutionRequest:
+    """Return the request that tells the executor how to start the allocation."""
+    spec = allocation_of(allocation.name, allocation.spec)
+    granted = Resources.parse(allocation.spec["granted"])
+    most = most_of(allocation, spec, granted)
+    scripts = ensemble_of(allocation.deployment.ensemble).scripts if spec.provision else {}
+    allowances = allowed_to(allocation.node, allocation.owner)
+    _refuse_forbidden(allocation, spec.execution.params, allowances)
+    last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
+
+    def progress(text: str) -> None:
+        nonlocal last
+        now = time.monotonic()
+        if now - last >= PROGRESS_EVERY_S:
+            last = now
+            renew(allocation, lease_s=NUMBERS.step_lease_s, progress=text)
+
+    def cancelled() -> bool:
+        nonlocal last
+        now = time.monotonic()
+        if now - last >= NUMBERS.step_lease_s / 3:
+            # This question also proves that the start is alive: a provision script may be silent for minutes.
+            last = now
+            renew(allocation, lease_s=NUMBERS.step_lease_s)
+        return bool(must_stop(allocation.pk))
+
+    mounted = mounts(
+        [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")],
+        home=settings.DMS_HOME.root,
+        owner_did=allocation.owner.did,
+        allowances=allowances,
+    )
+    return ExecutionRequest(
+        execution_id=allocation.execution_id,
+        allocation_id=allocation.pk,
+        deployment_id=allocation.deployment_id,
+        attempt=allocation.attempt,
+        node_did=allocation.node.identity.did,
+        owner_did=allocation.keeper,
+        type=allocation.type,
+        params=as_person(spec.execution.params, allocation, mounted, settings.DMS_HOME.root),
+        cpu_centicores=granted.cpu_centicores,
+        ram_bytes=granted.ram_bytes,
+        disk_bytes=granted.disk_bytes,
+        cpu_limit_centicores=most.cpu_centicores,
+        ram_limit_bytes=most.ram_bytes,
+        disk_limit_bytes=most.disk_bytes,
+        gpus=tuple(gpu.document() for gpu in granted.gpus),
+        ports=tuple(
+            PortBinding(port["public"], port["private"], port["protocol"], port.get("address", ""))
+            for port in allocation.ports
+        ),
+        mounts=mounted,
+        # With the files that have filled its disk, it would end again at once.
+        resumes=allocation.reason != Cause.DISK_LIMIT,
+        dns_name=allocation.dns_name,
+        scripts=tuple((name, scripts[name]) for name in spec.provision),
+        work_dir=work_dir(allocation),
+        allowances=allowances,
+        of_other_site=bool(allocation.deployment.site),
+        for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
+        too_large=partial(full_for, allocation.node, allocation.owner_id),
+        progress=progress,
+        cancelled=cancelled,
+    )
+
+
+def _refuse_forbidden(allocation: Allocation, params: Mapping[str, Any], allowances: frozenset[str]) -> None:
+    """Check the allowances again at each start: one may have been withdrawn since the placement."""
+    volumes = allocation.spec.get("volume", ())
+    own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
+    asked = partial(
+        violations, params, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own
+    )
+    if asked():
+        reasons = asked(way=way_to(allocation.node, allocation.owner))
+        detail = "; ".join(f"{reason.path}: {reason.message}" for reason in reasons)
+        raise ExecutorError(Cause.CONFINEMENT, f"{detail}. {reasons[0].hint}")
