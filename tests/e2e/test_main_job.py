@@ -150,6 +150,21 @@ def test_the_demo_runs_with_and_without_docker(hidden: bool, tmp_path: Path) -> 
         assert not (fresh.home / "run" / "supervisor.pid").exists() or not _alive(fresh)
 
 
+@pytest.mark.long
+def test_a_demo_without_an_executor_announces_nothing_and_leaves_no_site(tmp_path: Path) -> None:
+    for program in ("bwrap", "unshare"):
+        (tmp_path / program).symlink_to("/bin/false")
+    environment = {
+        "DOCKER_HOST": f"unix://{tmp_path}/nothing.sock",
+        "PATH": f"{tmp_path}:{os.environ['PATH']}",
+    }
+    with running_site(environment, start=False) as fresh:
+        done = fresh.cli("demo", check=False, timeout_s=300)
+        assert done.returncode == 1 and "nothing can run here" in done.stderr, done.stderr
+        assert "runs in a sandboxed process" not in done.stderr and "onboarding" not in done.stderr
+        assert not _alive(fresh)
+
+
 def test_a_demo_that_cannot_be_placed_says_why(site: Site) -> None:
     require("docker")
     site.cli("preferences", "--set", 'executors=["process"]')

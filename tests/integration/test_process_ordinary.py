@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.require import ROOT, require
-from workers.executors.process.cgroups import Groups, remove
+from workers.executors.process.cgroups import DELEGATE, ONLY_ROOT, Groups, remove
 from workers.executors.process.state import node_hash
+from workers.executors.usage import mounts
 
 USER = 65_534
 PYTHON = "/usr/bin/python3"
@@ -89,7 +90,8 @@ def test_without_a_delegated_group_it_refuses(home: Path, backend: str) -> None:
     answer = ask(home, f"did:key:{uuid.uuid4().hex}", backend)
     assert not answer["available"]
     assert "control group" in str(answer["detail"]) or "cgroup" in str(answer["detail"])
-    assert "Delegate=yes" in str(answer["detail"]) + str(answer["hint"])
+    # systemd delegates nothing of version 1.
+    assert answer["hint"] == (ONLY_ROOT if "memory" in mounts().legacy else DELEGATE)
 
 
 @pytest.mark.parametrize("backend", ["bwrap", "unshare"])

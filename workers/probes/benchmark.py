@@ -15,6 +15,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -32,6 +33,9 @@ FILE_BYTES = 64 << 20
 GPU_SET_UP_S = 20
 # On a busy machine, a measurement may begin and end this much later.
 LATE_S = 10
+FOLDER = "benchmark-"
+# No benchmark takes this long.
+LEFT_S = 3_600
 BUILT_IN = "built-in (Python)"
 _LOOP = """
 import sys, time
@@ -61,10 +65,19 @@ def measure(
     found["memory"] = _first(
         sysbench and (lambda: _sysbench_memory(str(sysbench), part)), lambda: _copies(part)
     )
-    with tempfile.TemporaryDirectory(prefix="benchmark-", dir=_place(work)) as folder:
+    _clear(work)
+    with tempfile.TemporaryDirectory(prefix=FOLDER, dir=_place(work)) as folder:
         found |= _disk(Path(folder), fio, part)
     found["loopback"] = _first(None, lambda: _loopback(part))
     return found | _gpu(part, gpu_library)
+
+
+def _clear(work: Path) -> None:
+    """Delete the files of benchmarks whose worker was killed."""
+    for folder in work.glob(f"{FOLDER}*/"):
+        with suppress(FileNotFoundError):
+            if folder.stat().st_mtime < time.time() - LEFT_S:
+                shutil.rmtree(folder, ignore_errors=True)
 
 
 def _place(work: Path) -> Path:

@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 import time
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from typing import Any
 
@@ -29,6 +30,10 @@ DISK = "2GiB"
 FACTS_TIMEOUT_S = 30.0
 RUN_TIMEOUT_S = 180.0
 POLL_S = 0.1
+DOCKER_FOR_USER = (
+    "install Docker and join its group (Debian, Ubuntu: sudo apt install docker.io && sudo usermod -aG docker $USER), "
+    "and log in again"
+)
 # The variables that name another site than this machine's.
 REMOTE_VARIABLES = ("DMS_URL", "DMS_TOKEN")
 
@@ -46,10 +51,13 @@ def demo(session: Session, once: bool) -> None:
             _dms(session, "up", "--detach", "--port", "0")
         else:
             _dms(session, "up", "--detach")
+    executor = ""
     try:
-        answer = _run(session, say)
+        executor = _executor(_node(session)["executors"], say, was_running=was_running)
+        answer = _run(session, executor, say)
     finally:
-        if once and not was_running:
+        # Most steps that help take effect only in a site that starts afterwards.
+        if (once or not executor) and not was_running:
             _dms(session, "down")
     session.show(answer, lambda out: _people(out, answer, once))
     if answer["status"] != "Completed":
@@ -75,8 +83,38 @@ def _port_taken(session: Session) -> bool:
     return False
 
 
-def _run(session: Session, say: Any) -> dict[str, Any]:
-    node = _node(session)
+def _executor(
+    reported: Mapping[str, Mapping[str, Any]], say: Callable[[str], None], *, was_running: bool
+) -> str:
+    """Return the executor for the example. Refusal with one step that helps if the node has none."""
+    docker, sandbox = reported.get("docker", {}), reported.get("process", {})
+    if docker.get("available"):
+        return "docker"
+    without = f"Docker is not available ({docker.get('detail') or 'no engine'})"
+    if sandbox.get("available"):
+        say(f"{without}; the same workload runs in a sandboxed process instead")
+        if hint := docker.get("hint"):
+            say(f"  hint: {hint}")
+        return "process"
+    # Imported here because the executors take a moment to load.
+    from workers.executors.docker.engine import INSTALL_HINT
+    from workers.executors.process.cgroups import ONLY_ROOT
+
+    # An engine that is there already is nearer than a sandbox, and a sandbox is nearer than a new engine.
+    step = docker.get("hint") or INSTALL_HINT
+    if step == INSTALL_HINT and sandbox.get("hint") not in (None, "", ONLY_ROOT):
+        step = sandbox["hint"]
+    elif step == INSTALL_HINT and os.geteuid() != 0:
+        step = DOCKER_FOR_USER
+    before = f"{DMS} down and " if was_running else ""
+    raise Refusal(
+        "no_executor",
+        f"nothing can run here: {without}, and neither is a sandbox ({sandbox.get('detail') or 'no report'})",
+        hint=f"{step.rstrip('.')}; then run {before}{DMS} demo again",
+    )
+
+
+def _run(session: Session, executor: str, say: Callable[[str], None]) -> dict[str, Any]:
     if not session.call("/dms/node/onboarding/status", {})["onboarded"]:
         ram = int(session.call("/dms/node/hardware/spec", {})["Resources"]["ram"]["size"]) // SHARE_OF_MEMORY
         say(f"onboarding: 1 core, {ram / (1 << 30):.1f} GiB of memory, {DISK} of disk")
@@ -84,13 +122,6 @@ def _run(session: Session, say: Any) -> dict[str, Any]:
         session.call(
             "/dms/node/onboarding/onboard", {"NoGPU": True, "Config": {"onboarded_resources": offer}}
         )
-    docker = node["executors"].get("docker", {})
-    executor = "docker" if docker.get("available") else "process"
-    if executor == "process":
-        why = docker.get("detail") or "no engine"
-        say(f"Docker is not available ({why}); the same workload runs in a sandboxed process instead")
-        if hint := docker.get("hint"):
-            say(f"  hint: {hint}")
     file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
     say(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()

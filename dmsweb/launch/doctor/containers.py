@@ -29,8 +29,8 @@ TRIAL = {
 LIMITS = {"MemoryLimit": "memory", "CpuCfsQuota": "CPU", "PidsLimit": "the number of processes"}
 LIMITS_COST = "containers run, but may use more than they were granted; each one says so"
 LIMITS_HINT = (
-    "give the engine these control groups: for a rootless engine run `systemctl edit user@.service` and set "
-    "Delegate=cpu cpuset io memory pids; otherwise enable them in the kernel (cgroup_enable=memory, "
+    "give the engine these control groups: for a rootless engine run `systemctl edit user@$(id -u).service` and set "
+    "Delegate=cpu io memory pids; otherwise enable them in the kernel (cgroup_enable=memory, "
     "CONFIG_CFS_BANDWIDTH)"
 )
 

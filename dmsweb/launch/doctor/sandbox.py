@@ -10,30 +10,30 @@ from pathlib import Path
 from dmsweb.launch.doctor.check import Check, tried
 
 COST = "commands cannot run without Docker, because the process executor only runs them in a sandbox"
-SWITCHES = {
-    "/proc/sys/kernel/unprivileged_userns_clone": ("0", "sysctl -w kernel.unprivileged_userns_clone=1"),
-    "/proc/sys/kernel/apparmor_restrict_unprivileged_userns": (
-        "1",
-        "sysctl -w kernel.apparmor_restrict_unprivileged_userns=0",
-    ),
-    "/proc/sys/user/max_user_namespaces": ("0", "sysctl -w user.max_user_namespaces=15000"),
-}
+# AppArmor may allow the namespaces to one of these programs alone.
+TRIALS = (
+    ("bwrap", "--unshare-user", "--unshare-net", "--ro-bind", "/", "/", "true"),
+    ("unshare", "--user", "--map-root-user", "true"),
+)
 
 
 def user_namespaces() -> Check:
     """Check whether this user may create user namespaces."""
-    said = tried(["unshare", "--user", "--map-root-user", "true"])
-    if said is None:
+    # Imported here because the other checks need no executor.
+    from workers.executors.process import namespaces
+
+    faults = [tried(command) for command in TRIALS if shutil.which(command[0])]
+    if None in faults:
         return Check("user_namespaces", True, "allowed")
-    hint = (
-        "allow user namespaces on this machine" if shutil.which("unshare") else "apt-get install util-linux"
-    )
-    return Check("user_namespaces", False, said, COST, _switch() or hint)
+    if not faults:
+        return Check(
+            "user_namespaces", False, "neither bwrap nor unshare is on PATH", COST, namespaces.INSTALL
+        )
+    return Check("user_namespaces", False, str(faults[0]), COST, namespaces.remedy())
 
 
 def sandbox() -> Check:
     """Check whether the executor can start a sandbox with its limits."""
-    # Imported here because the other checks need no executor.
     from workers.executors.process.executor import ProcessExecutor
 
     with tempfile.TemporaryDirectory(prefix="dms-doctor-") as folder:
@@ -43,21 +43,6 @@ def sandbox() -> Check:
 
 def judged(available: bool, detail: str, hint: str) -> Check:
     """Return the executor's answer as a check."""
-    from workers.executors.process.cgroups import HINT
-
     if available:
         return Check("sandbox", True, f"{detail}, with limits of memory, processes and CPU")
-    if HINT in detail:
-        # The hint is a part of each reason, because a refused allocation shows only the reason.
-        detail, hint = detail.replace(f". {HINT}", ""), HINT
-    return Check("sandbox", False, detail, COST, hint or "apt-get install bubblewrap")
-
-
-def _switch() -> str:
-    for path, (bad, hint) in SWITCHES.items():
-        try:
-            if Path(path).read_text().strip() == bad:
-                return hint
-        except OSError:
-            continue
-    return ""
+    return Check("sandbox", False, detail, COST, hint)

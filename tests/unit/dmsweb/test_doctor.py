@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import socket
 import threading
 from http.server import BaseHTTPRequestHandler
@@ -18,8 +19,8 @@ from dmsweb.launch.doctor.check import tried
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
 from tests.support.identity_provider import identity_provider
-from tests.support.require import require
-from workers.executors.process import cgroups
+from tests.support.require import ROOT, require
+from workers.executors.process import cgroups, namespaces
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "clock", "proxy", "docker"]
 NAMES += ["user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]
@@ -156,7 +157,44 @@ def test_a_sandbox_whose_limits_cannot_be_set_does_not_count(monkeypatch: pytest
     monkeypatch.setattr(cgroups.Groups, "create", none)
     found = sandbox.sandbox()
     assert (found.ok, "no part of it is delegated" in found.detail) == (False, True)
-    assert (found.hint, cgroups.HINT in found.detail) == (cgroups.HINT, False)
+    assert found.hint == cgroups.remedy()
+
+
+@pytest.mark.parametrize(
+    ("setting", "value", "said"),
+    [
+        (
+            "kernel/apparmor_restrict_unprivileged_userns",
+            "1",
+            "apparmor_parser -r /etc/apparmor.d/dms-sandbox",
+        ),
+        ("kernel/unprivileged_userns_clone", "0", "kernel.unprivileged_userns_clone=1"),
+        ("user/max_user_namespaces", "0", "user.max_user_namespaces=15000"),
+        ("user/max_user_namespaces", "100", "a container"),
+    ],
+)
+def test_the_advice_for_namespaces_changes_only_what_forbids_them(
+    tmp_path: Path, setting: str, value: str, said: str
+) -> None:
+    require("bwrap")
+    (tmp_path / setting).parent.mkdir()
+    (tmp_path / setting).write_text(f"{value}\n")
+    advice = namespaces.remedy(tmp_path)
+    assert said in advice
+    assert advice.count("sysctl") == (value == "0")
+
+
+def test_the_manual_has_the_profile_that_doctor_gives() -> None:
+    assert f"'{namespaces.profile(Path('/usr/bin/bwrap'))}'" in (ROOT / "docs/machine.md").read_text()
+
+
+def test_namespaces_count_as_allowed_if_only_bubblewrap_may_make_them(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    require("bwrap")
+    (tmp_path / "unshare").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    assert sandbox.user_namespaces().ok
 
 
 def test_a_redis_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -33,6 +34,15 @@ def nvml(count: int = 1, **changes: Any) -> Any:
         "nvmlDeviceGetMemoryBusWidth": lambda handle: 5_120,
     }
     return SimpleNamespace(**functions | changes)
+
+
+def test_the_files_of_a_killed_benchmark_are_deleted_by_the_next(tmp_path: Path) -> None:
+    for name in ("benchmark-killed", "benchmark-running", "volumes"):
+        (tmp_path / name).mkdir()
+        if name != "benchmark-running":
+            os.utime(tmp_path / name, (0, 0))
+    measure(tmp_path, 0.2, 1, search="", gpu_library=nvml(0))
+    assert {path.name for path in tmp_path.iterdir()} == {"benchmark-running", "volumes"}
 
 
 @pytest.mark.parametrize("tools", ["absent", "broken"])

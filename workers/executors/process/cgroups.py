@@ -32,10 +32,10 @@ REMOVAL_S: Final = 5.0
 SITE: Final = "site"
 # Processes may start others in the old group while they are moved, so the move is repeated.
 MOVES_MAX: Final = 10
-HINT: Final = (
-    "run the worker as root, or give it a delegated part of cgroup version 2: "
-    f"systemd-run --user --scope -p Delegate=yes {DMS} up"
+DELEGATE: Final = (
+    f"give the site control groups of its own: systemd-run --user --scope -p Delegate=yes {DMS} up"
 )
+ONLY_ROOT: Final = "use Docker instead: with control groups of version 1, only root can limit a sandbox"
 
 
 class GroupsLacking(Exception):
@@ -65,6 +65,17 @@ class Group:
             "oom_events": str(self.memory / ("memory.events" if self.unified else "memory.oom_control")),
             "pids_events": str(self.pids / "pids.events"),
         }
+
+
+def remedy() -> str:
+    """Return what helps where the groups of a sandbox cannot be created."""
+    if os.geteuid() == 0:
+        return "let the site write to /sys/fs/cgroup, with the controllers memory and pids; a container forbids that"
+    return ONLY_ROOT if _is_legacy(mounts().legacy) else DELEGATE
+
+
+def _is_legacy(places: Mapping[str, Path]) -> bool:
+    return all(name in places for name in NEEDED)
 
 
 def remove(folders: list[str] | tuple[Path, ...]) -> None:
@@ -117,12 +128,21 @@ class Groups:
                 _weigh(group, reserved_centicores)
             return group
         except OSError as error:
+            self._discard(execution)
             detail = f"the control group cannot be created: {error.filename}: {error.strerror}"
             raise GroupsLacking(detail) from None
 
+    def _discard(self, execution: str) -> None:
+        """Remove the empty groups that a failed `create` has left."""
+        where = mounts()
+        for place in (*where.legacy.values(), *(_places(where.unified) if where.unified else ())):
+            for folder in (place / self.name / execution, place / self.name):
+                with contextlib.suppress(OSError):  # it does not exist, or another sandbox uses it
+                    folder.rmdir()
+
     def _create(self, execution: str, ram_bytes: int, pids: int, cpu_centicores: int) -> Group:
         where = mounts()
-        if "memory" in where.legacy and "pids" in where.legacy:
+        if _is_legacy(where.legacy):
             return self._create_legacy(where.legacy, execution, ram_bytes, pids, cpu_centicores)
         if where.unified:
             return self._create_unified(where.unified, execution, ram_bytes, pids, cpu_centicores)
@@ -176,8 +196,8 @@ class Groups:
 
     def _unified_parent(self, mount: Path) -> Path:
         """Return the node's group, in the highest place where it can be created and can set limits."""
-        own = mount / _own_group().lstrip("/")
-        places = [place for place in (*reversed(own.parents), own) if place.is_relative_to(mount)]
+        places = _places(mount)
+        own = places[-1]
         refused = "no part of it is delegated to this user"
         for place in places:
             try:
@@ -186,11 +206,19 @@ class Groups:
                 folder.mkdir(exist_ok=True)
                 _enable(folder)
             except OSError as error:
+                with contextlib.suppress(OSError):
+                    (place / self.name).rmdir()
                 if os.access(place, os.W_OK):
                     refused = f"{error.filename}: {error.strerror}"
                 continue
             return folder
         raise GroupsLacking(f"cgroup version 2 cannot be used: {refused}")
+
+
+def _places(mount: Path) -> list[Path]:
+    """Return the groups of version 2 from the top down to this process's own."""
+    own = mount / _own_group().lstrip("/")
+    return [place for place in (*reversed(own.parents), own) if place.is_relative_to(mount)]
 
 
 def make_room(place: Path, own: Path, needed: Sequence[str] = NEEDED) -> None:

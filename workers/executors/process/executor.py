@@ -37,6 +37,7 @@ from workers.executors.process.state import Folder, execution_of, node_hash, shi
 from workers.executors.process.terminal import ProcessTerminal
 from workers.executors.usage import Disks
 
+PROBES = "probe"  # the folder of test sandboxes, beside those of the nodes
 _PAUSE_S = 0.02  # between two looks at a status file; a pidfd reports the end itself
 _ASK_S = 0.5  # between two questions whether a start was cancelled, because each queries the database
 
@@ -72,7 +73,10 @@ class ProcessExecutor(Defaults):
             detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
             raise ExecutorError(Cause.CONFINEMENT, detail)
         request.progress("sandbox")
-        return self._start(request, self.probe.backend)
+        try:
+            return self._start(request, self.probe.backend)
+        except cgroups.GroupsLacking as error:
+            raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.remedy()}") from None
 
     def _start(self, request: ExecutionRequest, backend: str) -> Execution:
         folder = Folder.of(self.root, request.execution_id)
@@ -81,8 +85,6 @@ class ProcessExecutor(Defaults):
             with folder.locked():
                 if not folder.status:
                     self._launch(folder, request, backend)
-        except cgroups.GroupsLacking as error:
-            raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.HINT}") from None
         except OSError as error:
             detail = f"the sandbox's folders cannot be made: {error}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True) from None
@@ -343,7 +345,23 @@ class ProcessExecutor(Defaults):
 
     def _try(self, backend: str) -> str:
         """Make a sandbox that runs `true`. Return why that failed, or an empty text when it worked."""
-        name = f"probe-{os.getpid()}-{threading.get_ident()}-{backend}"
+        # An executor of its own, because the test sandbox must not appear among the node's executions.
+        prober = ProcessExecutor(self.node_did, self.base, numbers=self.numbers)
+        prober.root = self.base / PROBES
+        try:
+            prober.root.mkdir(parents=True, exist_ok=True)
+            with Folder(prober.root).locked():
+                return prober._run_true(backend)
+        except (ExecutorError, OSError, subprocess.TimeoutExpired) as error:
+            return str(error)
+
+    def _run_true(self, backend: str) -> str:
+        """Run `true` as the only execution of this executor. Others are from a killed worker or an earlier release."""
+        for left in self.root.glob("probe-*"):
+            with contextlib.suppress(ExecutorError):
+                self.remove(left.name)
+        # The executors of a node share its control group.
+        name = f"probe-{node_hash(str(self.root))}"
         request = ExecutionRequest(
             execution_id=name,
             allocation_id="probe",
@@ -358,19 +376,10 @@ class ProcessExecutor(Defaults):
             disk_bytes=1 << 20,
             work_dir=self.root,
         )
-        prober = self._prober()
         try:
-            prober._start(request, backend)
-            prober._wait(Folder.of(prober.root, name), self.numbers.sandbox_timeout_s)
-            execution = prober.inspect(name)
+            self._start(request, backend)
+            self._wait(Folder.of(self.root, name), self.numbers.sandbox_timeout_s)
+            execution = self.inspect(name)
             return "" if execution.cause is Cause.COMPLETED else execution.detail or str(execution.state)
-        except (ExecutorError, subprocess.TimeoutExpired) as error:
-            return str(error)
         finally:
-            prober.remove(name)
-
-    def _prober(self) -> ProcessExecutor:
-        """Return an executor for test sandboxes, which must not appear among the node's executions."""
-        prober = ProcessExecutor.__new__(ProcessExecutor)
-        prober.__dict__ |= self.__dict__ | {"root": self.base / "probe"}
-        return prober
+            self.remove(name)

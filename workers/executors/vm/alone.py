@@ -15,7 +15,7 @@ from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.ensemble.members.machine import ALONE, UEFI
 from deployments.outside import Command, Terminal
 from workers.executors.base import Availability, Cause, Execution, ExecutionRequest, ExecutorError
-from workers.executors.process import ProcessExecutor
+from workers.executors.process.executor import PROBES, ProcessExecutor
 from workers.executors.process.state import node_hash
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
@@ -29,7 +29,7 @@ FOLDER: Final = ("work", "vm")
 
 def has_guests(home: Path) -> bool:
     """Say whether virtual machines in sandboxes are left."""
-    return any(home.joinpath(*FOLDER).glob("*/*/status.json"))
+    return any(file.parts[-3] != PROBES for file in home.joinpath(*FOLDER).glob("*/*/status.json"))
 
 
 class SandboxedVmExecutor(ProcessExecutor):
