@@ -17,6 +17,8 @@ class VmImage(Recorded):
     node does so at once:
 
         FETCHING -> HERE or FAILED; a download that failed is tried again when a virtual machine starts
+
+    A restore sets an image from the web to FETCHING, and an uploaded one to FAILED if the backup lacks its file.
     """
 
     class State(models.TextChoices):

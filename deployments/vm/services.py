@@ -124,4 +124,6 @@ def _file(owner: Identity, name: str, path: str) -> dict[str, Any]:
             hint=f"{DMS} vm image list shows them; to upload the file beside the ensemble, "
             f"write `${{folder:{name}}}`",
         )
+    if row.bundle and row.state == VmImage.State.FAILED:
+        raise Refusal("image_missing", f"{path}.{IMAGE}: {name}: {row.progress}", status=409)
     return {BUNDLE: row.bundle} if row.bundle else {URL: row.url, CHECKSUM: row.checksum}

@@ -9,7 +9,6 @@ from __future__ import annotations
 import gzip
 import hashlib
 import json
-import re
 import shutil
 import tarfile
 import time
@@ -18,18 +17,15 @@ from io import BytesIO
 from pathlib import Path
 from typing import IO, Any
 
-from capabilities.key.rules import wallet_accounts
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.backup.contents import BEFORE_FORMAT_2, LeftOut, may_hold
 
-FORMAT = 1
+# Format 1 held a fixed list of folders, and did not say what it left out.
+FORMAT = 2
 MANIFEST = "manifest.json"
 MANIFEST_MAX_BYTES = 64 << 20
 CHUNK = 1 << 20
-# The names of the parts of a home that a backup may hold. Nothing else is extracted.
-NAME = re.compile(
-    rf"(?:secrets|key|cap|db|work/deployments)(?:/[A-Za-z0-9_@+=:,.-]+)+|{re.escape(wallet_accounts.FILE)}"
-)
 RESTORE_HINT = "use another backup, because the content of this one may be wrong"
 
 
@@ -101,15 +97,19 @@ def _manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> dict[
         manifest: dict[str, Any] = json.loads(file.read())
         files = {str(name): (int(one["size"]), str(one["sha256"])) for name, one in manifest["files"].items()}
         known = int(manifest["format"])
+        manifest["left_out"] = [
+            LeftOut(what=str(one["what"]), paths=list(map(str, one["paths"])))
+            for one in manifest.get("left_out", BEFORE_FORMAT_2)
+        ]
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise _damaged(f"its {MANIFEST} cannot be read ({error!r})") from None
-    if known != FORMAT:
+    if not 1 <= known <= FORMAT:
         raise Refusal(
             "backup_newer",
-            f"the backup has format {known}; this release reads format {FORMAT}",
+            f"the backup has format {known}; this release reads formats up to {FORMAT}",
             hint="restore it with the release that wrote it",
         )
-    bad = [name for name, (size, _) in files.items() if not NAME.fullmatch(name) or size < 0 or ".." in name]
+    bad = [name for name, (size, _) in files.items() if not may_hold(name) or size < 0]
     if bad:
         raise _damaged(f"it holds {bad[0]!r}, which is not part of a site")
     return manifest

@@ -23,10 +23,12 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from dmsweb.backup import archive
+from dmsweb.backup.contents import LOGS
 from dmsweb.home import Home
 from dmsweb.launch import control
 
-PARTS = (("secrets",), ("key",), ("cap",), ("db",), ("work", "deployments"), (wallet_accounts.FILE,))
+# These belong to the rows of one site, and make way even if the backup has nothing in their place.
+OF_A_SITE = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.FILE)
 
 
 def restore(
@@ -57,10 +59,15 @@ def restore(
     try:
         progress("reading the backup")
         manifest = _unpack(source, staged)
-        until_ns = _prepare(staged, manifest, force=force, progress=progress)
-        aside = _set_aside(home) if used else None
-        for part in PARTS:
-            _move(staged.joinpath(*part), home.path(*part))
+        until_ns = _prepare(staged, home, manifest, force=force, progress=progress)
+        parts = sorted({*OF_A_SITE, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
+        aside = _set_aside(home, parts)
+        for part in parts:
+            _move(staged / part, home.path(part))
+        # The rest of work/ joins the volumes and workloads that the home may still have.
+        for name in manifest["files"]:
+            if not home.path(name).exists():
+                _move(staged / name, home.path(name))
     except OSError as error:
         raise Refusal(
             "cannot_write",
@@ -104,8 +111,13 @@ def _unpack(source: Path | None, staged: Path) -> dict[str, Any]:
         return archive.read(file, staged)
 
 
-def _prepare(staged: Path, manifest: dict[str, Any], *, force: bool, progress: Callable[[str], None]) -> int:
-    """Migrate the site in the folder `staged` to this release; return until when messages must be refused."""
+def _prepare(
+    staged: Path, home: Home, manifest: dict[str, Any], *, force: bool, progress: Callable[[str], None]
+) -> int:
+    """Migrate the site in the folder `staged` to this release, and mark what it lacks.
+
+    Return until when messages must be refused.
+    """
     os.environ["DMS_HOME"] = str(staged)
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
     import django
@@ -113,7 +125,7 @@ def _prepare(staged: Path, manifest: dict[str, Any], *, force: bool, progress: C
     django.setup()
     from django.db import connections
 
-    from dmsweb.backup import databases
+    from dmsweb.backup import databases, rows
     from dmsweb.database.schema import migrate_if_needed
     from node.actors import nonces
 
@@ -128,27 +140,37 @@ def _prepare(staged: Path, manifest: dict[str, Any], *, force: bool, progress: C
     progress("loading the databases")
     databases.load(staged / "db")
     migrate_if_needed(progress)
+    logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
+    manifest["left_out"][:0] = rows.mark_missing((staged, home.root), logs=bool(logs))
     until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
     nonces.floor_set(until_ns)
     connections.close_all()
     return until_ns
 
 
-def _set_aside(home: Home) -> Path:
-    """Move the parts of the existing site into a new folder, and return that folder."""
+def _set_aside(home: Home, parts: list[str]) -> Path | None:
+    """Move what the home has of these parts into a new folder, and return that folder; None if it has nothing."""
+    there = [part for part in parts if (path := home.path(part)).exists() and not _is_empty(path)]
+    if not there:
+        return None
     folder = home.path(f"before-restore-{datetime.now(UTC):%Y%m%d-%H%M%S}")
     folder.mkdir(mode=0o700)
-    for part in PARTS:
-        if home.path(*part).exists():
-            _move(home.path(*part), folder.joinpath(*part))
+    for part in there:
+        _move(home.path(part), folder / part)
     return folder
+
+
+def _is_empty(path: Path) -> bool:
+    return path.is_dir() and not any(path.iterdir())
 
 
 def _move(source: Path, target: Path) -> None:
     """Move a file or folder to `target`, and replace an empty folder there."""
     if not source.exists():
         return
-    target.parent.mkdir(parents=True, exist_ok=True)
-    if target.is_dir() and not any(target.iterdir()):
+    for folder in reversed(target.parents):
+        if not folder.exists():
+            folder.mkdir(mode=0o700)
+    if _is_empty(target):
         target.rmdir()
     source.replace(target)

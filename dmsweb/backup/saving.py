@@ -14,20 +14,18 @@ from typing import IO, Any
 
 from django.utils import timezone
 
-from capabilities.key.rules import wallet_accounts
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from dmsweb.backup import archive, databases
+from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, Contents, Rule, contents_of
+from dmsweb.backup.rows import image_files, site_did
 from dmsweb.database import schema
 from dmsweb.home import Home
-from node.models import Node
-from workers.log.storage import RESULTS
-
-SMALL = ("secrets", "key", "cap")
-LOGS = ("work", "deployments")
 
 
-def save(home: Home, target: Path | None, *, logs: bool, progress: Callable[[str], None]) -> dict[str, Any]:
+def save(
+    home: Home, target: Path | None, *, logs: bool, results: bool, progress: Callable[[str], None]
+) -> dict[str, Any]:
     """Write a complete backup to `target` (None: standard output), or no file at all; return its manifest.
 
     Raises Refusal if there is no site, or if the file cannot be written.
@@ -43,7 +41,8 @@ def save(home: Home, target: Path | None, *, logs: bool, progress: Callable[[str
     schema.refuse_newer()
     try:
         with _folder(target.parent if target else home.path("run")) as folder:
-            return _save(home, target, folder, logs=logs, progress=progress)
+            adding = [rule for rule, wanted in ((LOGS, logs), (RESULTS, results)) if wanted]
+            return _save(home, target, folder, adding, progress)
     except OSError as error:
         raise Refusal(
             "cannot_write",
@@ -54,29 +53,24 @@ def save(home: Home, target: Path | None, *, logs: bool, progress: Callable[[str
 
 
 def _save(
-    home: Home, target: Path | None, folder: Path, *, logs: bool, progress: Callable[[str], None]
+    home: Home, target: Path | None, folder: Path, adding: list[Rule], progress: Callable[[str], None]
 ) -> dict[str, Any]:
     progress("copying the databases")
     files = {f"db/{name}": path for name, path in databases.snapshot(folder).items()}
-    for name in SMALL:
-        files |= {
-            str(path.relative_to(home.root)): path
-            for path in sorted(home.path(name).rglob("*"))
-            if path.is_file() and not path.is_symlink() and not path.name.startswith(".")
-        }
-    if (aliases := home.path(wallet_accounts.FILE)).is_file():
-        files[wallet_accounts.FILE] = aliases
-    if logs:
-        progress("copying the logs")
-        files |= _logs(home, folder)
-    node = Node.objects.select_related("identity").order_by("created_at", "pk").first()
+    progress("copying the files")
+    own = [path.resolve() for path in (folder, target) if path]
+    contents = contents_of(home.root.resolve(), adding=adding, without=own)
+    # The files of an image never change, so they need no copy.
+    files = _copies(contents, folder / "copies") | image_files(home.root) | files
     manifest = {
         "format": archive.FORMAT,
         "version": version(),
         "created_at": timezone.now().isoformat(),
-        "did": node.identity.did if node else "",
+        "did": site_did(),
         "database": databases.vendor(),
         "migrations": schema.migrations(),
+        "logs": LOGS in adding,
+        "left_out": contents.left_out,
         "files": archive.entries(files),
     }
     progress("writing the backup")
@@ -93,24 +87,23 @@ def _save(
     return manifest
 
 
-def _logs(home: Home, folder: Path) -> dict[str, Path]:
-    """Copy the kept logs first, because running allocations write to them, and some are deleted meanwhile.
-
-    Results stay out: they may be larger than everything else.
-    """
+def _copies(contents: Contents, folder: Path) -> dict[str, Path]:
+    """Copy the files first, because a running site changes and deletes some between their checksum and the archive."""
     found = {}
-    for path in sorted(home.path(*LOGS).rglob("*")):
-        name = str(path.relative_to(home.root))
-        if path.is_symlink() or path.name == RESULTS or not archive.NAME.fullmatch(name):
-            continue
-        copy = folder / "logs" / name
+    for name, path in contents.files.items():
         try:
-            if path.is_file():
-                copy.parent.mkdir(parents=True, exist_ok=True)
-                shutil.copyfile(path, copy)
-                found[name] = copy
+            source = path.open("rb")
         except FileNotFoundError:
             continue
+        except PermissionError:
+            if name.partition("/")[0] in ("secrets", "key"):
+                raise  # a backup without them restores no site
+            contents.leave(UNREADABLE, name)
+            continue
+        found[name] = copy = folder / name
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        with source, copy.open("wb") as out:
+            shutil.copyfileobj(source, out)
     return found
 
 

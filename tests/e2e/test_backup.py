@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
+import tarfile
 import threading
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +15,10 @@ import pytest
 
 from capabilities.rules.version import version
 from dmsweb.backup import archive
+from dmsweb.home import Home
+from dmsweb.setup.certificate import certificate_ensure
 from tests.e2e.working import (
+    IMAGE,
     containers,
     deploy,
     ensemble,
@@ -24,6 +30,7 @@ from tests.support.envelopes import Signer, client_of
 from tests.support.require import ROOT, require
 from tests.support.services import postgres_cluster, wait_for
 from tests.support.site import Site, running_site
+from workers.files.store import Store, stores
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -76,6 +83,97 @@ def test_saved_while_it_runs_and_restored_onto_an_empty_home(tmp_path: Path) -> 
             assert said in {"message_replayed", "message_before_restore"}
         shut_down(site, kept)
         assert containers(kept) == []
+
+
+def files_in(home: Path) -> set[str]:
+    return {path.relative_to(home).as_posix() for path in home.rglob("*") if not path.is_dir()}
+
+
+def named(name: str, left_out: list[dict[str, Any]]) -> bool:
+    paths = [path for one in left_out for path in one["paths"]]
+    return any(fnmatchcase(name, path) or fnmatchcase(name, f"{path}/*") for path in paths)
+
+
+def use(site: Site, folder: Path) -> str:
+    """Leave in the home what people leave there; return a deployment with a log and results."""
+    onboard_when_free(site)
+    certificate_ensure(Home(site.home))
+    (folder / "disk.raw").write_bytes(os.urandom(3 << 20))
+    site.cli("vm", "image", "add", "tiny", str(folder / "disk.raw"))
+    for name in (
+        "templates/lab/.source.json",
+        "templates/my größe.yaml",
+        "later/feature",
+        "work/later/feature",
+    ):
+        (site.home / name).parent.mkdir(parents=True, exist_ok=True)
+        (site.home / name).write_text(name)
+    (site.home / "link").symlink_to(folder)
+    script = "echo said; echo 1 > /data/rows; echo 2 > /out"
+    options = ("--cpu", "0.1", "-v", "rows:/data", "--results", f"/out:{folder / 'out'}")
+    return str(json.loads(site.cli("run", "--json", *options, IMAGE, "--", "sh", "-c", script).stdout)["id"])
+
+
+def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
+    require("docker")
+    file, whole = tmp_path / "site.dmsbackup", tmp_path / "whole.dmsbackup"
+    with running_site() as site:
+        ran = use(site, tmp_path)
+        site.cli("down")
+        site.cli("backup", str(whole), "--logs", "--results")
+        printed = site.cli("backup", str(file)).stdout
+        answer = site.json("backup", str(file), "--overwrite")
+        with tarfile.open(file) as tar:
+            held = set(tar.getnames())
+        assert {name for name in files_in(site.home) - held if not named(name, answer["left_out"])} == set()
+        assert {"tls/key.pem", "templates/my größe.yaml", "later/feature", "work/later/feature"} <= held
+        assert all(word in printed for word in ("/rows", "--results", "--logs", "(link)"))
+
+        lose(site)
+        assert site.json("restore", str(file))["left_out"] == answer["left_out"]
+        for name in held - {archive.MANIFEST} - {name for name in held if name.startswith("db/")}:
+            assert (site.home / name).read_bytes() == (site.home.with_name("lost") / name).read_bytes()
+        (store,) = stores(site.home)
+        (bundle,) = (store / "bundles").iterdir()
+        (entry,) = Store(store).entries(bundle.name)
+        assert b"".join(Store(store).content(entry)) == (tmp_path / "disk.raw").read_bytes()
+        site.up()
+        assert image_states(site) == ["here"]
+        for verb in (("logs", ran), ("cp", f"{ran}/main:/out", str(tmp_path / "back"))):
+            done = site.cli(*verb, check=False)
+            assert "not in the backup" in done.stdout + done.stderr
+        site.cli("down")
+
+        assert "/rows" in site.cli("restore", str(whole), "--force").stdout
+        site.up()
+        assert site.cli("logs", ran).stdout == "said\n"
+        site.cli("cp", f"{ran}/main:/out", str(tmp_path / "back"))
+        assert (tmp_path / "back").read_text() == "2\n"
+
+
+@pytest.mark.long
+def test_a_backup_of_format_1_restores_and_its_vm_images_are_not_listed_as_whole(tmp_path: Path) -> None:
+    file, old, folder = tmp_path / "site.dmsbackup", tmp_path / "old.dmsbackup", tmp_path / "files"
+    (tmp_path / "disk.raw").write_bytes(os.urandom(4096))
+    folder.mkdir()
+    with running_site() as site:
+        site.cli("vm", "image", "add", "tiny", str(tmp_path / "disk.raw"))
+        site.cli("backup", str(file))
+        with file.open("rb") as source:
+            manifest = archive.read(source, folder)
+        del manifest["left_out"], manifest["logs"]
+        files = {name: folder / name for name in manifest["files"] if not name.startswith("work/")}
+        with old.open("wb") as out:
+            archive.write(out, manifest | {"format": 1, "files": archive.entries(files)}, files)
+        lose(site)
+        printed = site.cli("restore", str(old)).stdout
+        assert all(word in printed for word in ("VM image admin/tiny", "templates", "volumes"))
+        site.up()
+        assert image_states(site) == ["failed"]
+
+
+def image_states(site: Site) -> list[str]:
+    return [image["State"] for image in site.json("vm", "image", "list")["Images"]]
 
 
 @pytest.mark.long

@@ -192,6 +192,13 @@ class Store:
             return False
         return True
 
+    def files_of(self, digest: str) -> list[Path]:
+        """Return the files that make up a bundle in this store; none if it is not here with all its parts."""
+        place = self.place(digest) / INDEX
+        with _index(place) as index:
+            parts = [self._part(index[at : at + RAW].hex()) for at in range(0, len(index), RAW)]
+        return [*parts, place] if parts and all(part.exists() for part in parts) else []
+
     def holds(self, digest: str, part: str) -> bool:
         """Say whether a part belongs to a complete bundle."""
         with _index(self.place(digest) / INDEX) as index:

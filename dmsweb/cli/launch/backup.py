@@ -9,18 +9,21 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.backup.contents import LeftOut
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
 
 STREAM = "-"
+PATHS_SHOWN = 10
 
 
 @verb("backup", help="Save the site as FILE (- for standard output), even while it runs.", here=True)
 @click.argument("file", metavar="FILE")
 @click.option("--logs", is_flag=True, help="Include the stored logs of allocations.")
+@click.option("--results", is_flag=True, help="Include the results that allocations have left.")
 @click.option("--overwrite", is_flag=True, help="Replace FILE if it exists.")
-def backup(session: Session, file: str, logs: bool, overwrite: bool) -> None:
-    """Write the databases, keys and secrets to one private file, and verify it by reading it back."""
+def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bool) -> None:
+    """Write the home to one private file, verify it by reading it back, and list what it leaves out."""
     target = None if file == STREAM else Path(file).absolute()
     if target is not None and target.exists() and not target.is_file():
         raise Refusal(
@@ -42,8 +45,10 @@ def backup(session: Session, file: str, logs: bool, overwrite: bool) -> None:
     django.setup()
     from dmsweb.backup.saving import save
 
-    manifest = save(session.home, target, logs=logs, progress=session.output.log)
+    manifest = save(session.home, target, logs=logs, results=results, progress=session.output.log)
     if target is None:
+        for line in _left_out_lines(manifest["left_out"]):
+            session.output.log(line)
         return
     size = target.stat().st_size
     answer = {"file": str(target), "size_bytes": size, **manifest}
@@ -52,6 +57,8 @@ def backup(session: Session, file: str, logs: bool, overwrite: bool) -> None:
         out.line(
             f"{target}: {size / (1 << 20):.1f} MiB, {len(manifest['files'])} files of the site {manifest['did']}"
         )
+        for line in _left_out_lines(manifest["left_out"]):
+            out.line(line)
         out.line("the file contains the keys of this site: keep it where only you can read it")
 
     session.show(answer, people)
@@ -73,10 +80,21 @@ def restore(session: Session, file: str, force: bool) -> None:
         out.line(f"restored {answer['did']} as of {answer['created_at']} into {session.home.root}")
         if answer["set_aside"]:
             out.line(f"the previous site is in {answer['set_aside']}")
+        for line in _left_out_lines(answer["left_out"]):
+            out.line(line)
         out.line(f"the site refuses messages of other nodes that expire before {answer['messages_from']}")
         out.line(f"start it with {DMS} up; it then removes workloads that the backup does not know")
 
     session.show(answer, people)
+
+
+def _left_out_lines(left_out: list[LeftOut]) -> list[str]:
+    lines = ["not in the backup:"] if left_out else []
+    for one in left_out:
+        paths, more = ", ".join(one["paths"][:PATHS_SHOWN]), len(one["paths"]) - PATHS_SHOWN
+        rest = f" and {more} more, which --json lists" if more > 0 else ""
+        lines.append(f"  {one['what']}" + (f" ({paths}{rest})" if paths else ""))
+    return lines
 
 
 def _require_site(session: Session) -> None:

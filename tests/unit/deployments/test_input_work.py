@@ -80,7 +80,7 @@ def addresses(count: int) -> list[str]:
 
 
 def node_with(**members: Any) -> object:
-    allocations = {f"allocation-{number}": 1 for number in range(50)}
+    allocations: dict[str, Any] = {f"allocation-{number}": {} for number in range(50)}
     return parse(json.dumps({"allocations": allocations, "nodes": {"n": members}}))
 
 

@@ -95,7 +95,9 @@ def test_a_changed_byte_is_noticed(packed: bytes, tmp_path: Path) -> None:
         "run/site.json",
         "secrets",
         "a\nb",
-        "ledger_aliasesxjson",
+        "venv/bin/python",
+        "work/volumes/owner/data/file",
+        "key/./x",
     ],
 )
 def test_names_that_lead_elsewhere_are_refused(name: str, tmp_path: Path) -> None:

@@ -1,0 +1,78 @@
+"""Rows that stand for files of the home: a backup takes those of VM images, and a restore marks those that it lacks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+from django.db import connection
+
+from capabilities.rules.product import DMS
+from deployments.files.rules.results import Left
+from deployments.files.services import RESULTS
+from deployments.logs.rules.text import notice
+from deployments.models import Allocation, DeploymentEvent, VmImage
+from deployments.rules import states
+from dmsweb.backup.contents import LeftOut
+from node.models import Node
+from workers.files.results import results_of
+from workers.files.store import Store
+from workers.log.files import MISSING
+from workers.log.storage import attempt_folder
+
+NOT_HELD: Final = "not in the backup from which this site was restored"
+NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
+
+
+def site_did() -> str:
+    """Return the DID of the site. A backup may come before the migrations, so this reads one column."""
+    return Node.objects.order_by("created_at", "pk").values_list("identity__did", flat=True).first() or ""
+
+
+def image_files(home: Path) -> dict[str, Path]:
+    """Return the files of the uploaded VM images that are whole, by their names in a backup."""
+    if VmImage._meta.db_table not in connection.introspection.table_names():
+        return {}  # the database of release 0.1
+    store, bundles = (
+        Store.of(home, site_did()),
+        VmImage.objects.exclude(bundle="").values_list("bundle", flat=True),
+    )
+    return {path.relative_to(home).as_posix(): path for bundle in bundles for path in store.files_of(bundle)}
+
+
+def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
+    """Mark the rows of a restored site whose files are missing, and return the VM images among them.
+
+    Django's home is the restored one. The files of an image may be in any of `homes`. `logs`: the backup has them.
+    """
+    _mark_results()
+    if not logs:
+        _mark_logs()
+    VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
+    uploaded = VmImage.objects.exclude(bundle="").select_related("owner")
+    stores = [Store.of(home, site_did()) for home in homes]
+    lost = [image for image in uploaded if not any(store.files_of(image.bundle) for store in stores)]
+    VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
+        state=VmImage.State.FAILED, progress=NO_IMAGE
+    )
+    return [LeftOut(what=f"the VM image {image.full_name}; add it again", paths=[]) for image in lost]
+
+
+def _mark_results() -> None:
+    events = DeploymentEvent.objects.filter(kind=RESULTS).select_related("allocation")
+    for event in events.iterator():
+        if event.allocation and any(event.data.get("places", ())) and results_of(event.allocation) is None:
+            said = f"they were {NOT_HELD}"
+            changed = {"text": f"{event.text}; {said}", "data": asdict(Left(left_out=(said,)))}
+            DeploymentEvent.objects.filter(pk=event.pk).update(**changed)
+
+
+def _mark_logs() -> None:
+    """Let the log of each ended allocation say that it is missing, and not look as if nothing was written."""
+    ended = Allocation.objects.filter(status__in=states.ALLOCATION_TERMINAL, attempt__gt=0, node__site="")
+    for allocation in ended.iterator():
+        folder = attempt_folder(allocation, allocation.attempt)
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        (folder / MISSING).write_bytes(notice(f"log not kept: it was {NOT_HELD}")[2])
