@@ -183,7 +183,7 @@ class BidNumbers(NetworkNumbers):
     bid_lifetime_s: float = 300.0
     bid_requests_at_once: int = 32  # sites that are asked at the same time
     bid_unreachable_s: float = 1.5  # timeout for a site that did not answer the last time
-    rounds_at_once: int = 32
+    rounds_at_once: int = 64
     # A bidding round that the network worker has not handled for so long continues with this site's own bids. A restart
     # of the worker takes less time.
     round_uncollected_s: float = 15.0

@@ -8,6 +8,7 @@ from typing import Any
 from django.db.models import QuerySet
 from pydantic import Field
 
+from capabilities.people.naming import full_name
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
@@ -136,8 +137,13 @@ def allocation_stats(call: Call, request: AllocationStatsRequest) -> AllocationS
     """Report how much CPU, memory, network, disk and GPU allocations use, now and over time."""
     window = _window(request, call.now)
     rows = _rows(call, request)
-    page = list(rows.select_related("deployment", "node")[request.offset : request.offset + request.limit])
+    page = list(
+        rows.select_related("deployment", "node", "owner")[request.offset : request.offset + request.limit]
+    )
     answers = current(page, call.now)
+    for row in page:
+        if row.owner_id != call.invoker.pk:
+            answers[row.pk]["deployment_full_name"] = full_name(row.owner, row.deployment.name)
     if window is not None:
         for key, history in histories(page, *window).items():
             answers[key]["history"] = history

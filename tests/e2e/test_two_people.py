@@ -7,7 +7,7 @@ import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -78,6 +78,14 @@ def test_verbs_take_the_own_name_and_that_with_an_owner(two: Two, tmp_path: Path
         for source in (name, f"{name}/one"):
             two.site.cli("cp", f"{source}:/tmp/who", str(tmp_path / "who"))
             assert (tmp_path / "who").read_text().strip() == who
+
+
+def test_stats_and_the_completion_name_the_owner_of_another_deployment(two: Two) -> None:
+    rows = two.site.cli("stats").stdout.splitlines()[1:]
+    assert {row.split()[0] for row in rows} >= {"reports", "bob/reports"}
+    asked = {"_DMS_COMPLETE": "bash_complete", "COMP_WORDS": "dms logs bob/re", "COMP_CWORD": "2"}
+    shell = replace(two.site, environment={**two.site.environment, **asked})
+    assert shell.cli().stdout.split() == ["plain,bob/reports"]
 
 
 def test_a_recipient_leaves_by_the_verb_and_by_the_button(two: Two, browser: Browser) -> None:

@@ -18,6 +18,7 @@ from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import drop_leases
+from deployments.models import Allocation
 from node.logger import services as logger_settings
 from node.machine.services.hardware import WORKER_STARTED, node_event, record_facts, record_sample
 from node.models import Node
@@ -41,10 +42,15 @@ OF_A_NODE = os.environ.get("DMS_PROCESS") != "network"
 STOP = threading.Event()
 
 
+def _collect(execution_id: str) -> None:
+    """Store what an execution has left, in its owner's part of the threads: long logs must not delay other ends."""
+    owner = Allocation.objects.filter(execution_id=execution_id).values_list("owner_id").first()
+    ENDS.take(("collect", execution_id), functools.partial(run.collect, execution_id), owner or ())
+
+
 def _watch(executor: Executor, node_did: str) -> None:
     def ended(execution_id: str) -> None:
-        # Storing a long log must not delay the other ends.
-        ENDS.take(("collect", execution_id), functools.partial(run.collect, execution_id))
+        ENDS.take(("ended", execution_id), functools.partial(_collect, execution_id))
 
     while not STOP.is_set():
         try:

@@ -13,7 +13,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import received_requests, rounds
 from deployments.bids.services.received_requests import SEND_BIDS
-from deployments.models import Deployment, Job, Share
+from deployments.models import BidRequest, Deployment, Job, Share
 from deployments.nodes.services import redeploy
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
@@ -42,7 +42,8 @@ REPORTS = ThreadPool("reports", limit=NUMBERS.reports_at_once, again=True)
 @shared_task(name=rounds.COLLECT)
 def collect(request_id: int) -> None:
     """Ask for the bids of a bidding round, in a separate thread."""
-    ROUNDS.take(request_id, functools.partial(round_collect, request_id))
+    owner = BidRequest.objects.filter(pk=request_id).values_list("deployment__owner_id").first()
+    ROUNDS.take(request_id, functools.partial(round_collect, request_id), owner or ())
 
 
 def round_collect(request_id: int) -> None:

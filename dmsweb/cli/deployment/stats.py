@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -105,16 +106,10 @@ def _row(one: dict[str, Any]) -> list[str]:
 
 def _names(allocations: list[dict[str, Any]]) -> dict[str, tuple[str, str]]:
     """Return the words that name each allocation for `exec` and `logs`; deployments of the same name get their ids."""
-    ids: dict[str, set[str]] = {}
-    for one in allocations:
-        ids.setdefault(one["deployment"], set()).add(one["deployment_id"])
-    return {
-        one["id"]: (
-            shlex.quote(one["deployment"]) if len(ids[one["deployment"]]) == 1 else one["deployment_id"][:8],
-            one["name"],
-        )
-        for one in allocations
-    }
+    called = {one["deployment_id"]: one.get("deployment_full_name", one["deployment"]) for one in allocations}
+    uses = Counter(called.values())
+    words = {key: shlex.quote(name) if uses[name] == 1 else key[:8] for key, name in called.items()}
+    return {one["id"]: (words[one["deployment_id"]], one["name"]) for one in allocations}
 
 
 def _gpu(gpu: dict[str, Any]) -> str:

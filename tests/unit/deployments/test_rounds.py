@@ -34,7 +34,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonc
 @pytest.fixture
 def here(here: House, monkeypatch: pytest.MonkeyPatch) -> House:
     # What a hand would do is done at once.
-    monkeypatch.setattr(sites.ROUNDS, "take", lambda _, work: work())
+    monkeypatch.setattr(sites.ROUNDS, "take", lambda _, work, holder: work())
     return here
 
 

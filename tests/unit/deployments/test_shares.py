@@ -142,7 +142,7 @@ def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
     here: House, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     taken: dict[Any, Any] = {}
-    monkeypatch.setattr(sites.ROUNDS, "take", taken.__setitem__)
+    monkeypatch.setattr(sites.ROUNDS, "take", lambda key, work, holder: taken.update({key: work}))
     allowed_s: list[float] = []
     carry = there.other.carry
 

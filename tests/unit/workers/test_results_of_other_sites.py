@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import gc
 import io
 import tarfile
 from collections.abc import Callable
@@ -126,3 +127,18 @@ def test_results_that_cannot_come_are_named_as_missing(
     assert read(ended) == "no_results"
     (said,) = results_left(ended).left_out
     assert why in said
+
+
+def test_downloads_of_one_person_leave_one_for_another(
+    ended: Allocation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fetch_if_due(ended.pk)
+    gc.collect()
+    monkeypatch.setitem(NUMBERS.__dict__, "downloads_at_once", 2)
+    unread = results_answer(ended, ended.owner, "out", 0)
+    assert read(ended) == "too_many_downloads"
+    results_answer(ended, ended.node.identity, "out", 0).close()
+    # Nobody closes the response for a client that has left early.
+    del unread
+    gc.collect()
+    assert read(ended) == b"learned"

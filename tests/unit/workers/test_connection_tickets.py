@@ -1,0 +1,35 @@
+"""Connections to a silent site wait for each other, and leave the threads to other connections."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+import uuid
+
+import pytest
+
+from deployments.models import Allocation
+from deployments.outside import Unopened
+from workers.connection import site
+from workers.connection.threads import in_thread
+
+pytestmark = pytest.mark.django_db
+
+
+async def test_a_silent_site_holds_only_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+    go_on = threading.Event()
+
+    def silent(allocation: Allocation, port: int) -> site.Way:
+        go_on.wait(30)
+        raise Unopened("unreachable", "it is silent")
+
+    monkeypatch.setattr(site, "_ask", silent)
+    there = Allocation(pk="there", node_id=uuid.uuid4())
+    waiting = [site.connect_at_site(there, port, asyncio.Protocol) for port in range(20)]
+    tried = asyncio.gather(*waiting, return_exceptions=True)
+    try:
+        for _ in range(3):
+            assert await asyncio.wait_for(in_thread(lambda: "another connection"), 5)
+    finally:
+        go_on.set()
+    assert all(isinstance(one, Unopened) for one in await tried)
