@@ -8,7 +8,7 @@ from typing import Any
 
 from capabilities.rules.version import reaches
 from deployments.ensemble.binding import is_loopback
-from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
+from deployments.ensemble.members.container import FILES, KEEPING, KEEPING_SINCE, MODIFIED
 from deployments.ensemble.model import (
     END,
     IMAGE,
@@ -58,7 +58,7 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     """
     if not reaches(version, KEEPING_SINCE):
         ensemble = replace(
-            ensemble, allocations={name: _unkept(spec) for name, spec in ensemble.allocations.items()}
+            ensemble, allocations={name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
         )
     if reaches(version, "0.2.0"):
         return ensemble
@@ -74,8 +74,10 @@ def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     return replace(ensemble, allocations=changed)
 
 
-def _unkept(spec: AllocationSpec) -> AllocationSpec:
+def _before_0_3(spec: AllocationSpec) -> AllocationSpec:
     params = {key: value for key, value in spec.execution.params.items() if key not in KEEPING}
+    if files := params.get(FILES):  # they get no times there
+        params[FILES] = [{key: value for key, value in file.items() if key != MODIFIED} for file in files]
     return replace(spec, execution=replace(spec.execution, params=params))
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import base64
 import os
+from dataclasses import replace
 
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import Refusal, not_found
@@ -62,7 +63,7 @@ def files_complete(call: Call, request: BundleRequest) -> BundleResponse:
 @behavior("/dms/node/deployment/files/git", request=RepositoryRequest, response=RepositoryResponse)
 def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
     """Fetch the files of a Git repository for the caller. This may take a minute."""
-    found = fetch(call.invoker, Repository.parse(request.address))
+    found = fetch(call.invoker, replace(Repository.parse(request.address), dockerfile=request.dockerfile))
     return RepositoryResponse(
         bundle=found.bundle.digest,
         type=found.bundle.type,

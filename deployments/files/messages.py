@@ -9,7 +9,7 @@ from pydantic import Field, StringConstraints
 
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import ASKED_MAX
-from deployments.files.rules.entries import DIGEST, PART_BYTES, SIZE_MAX
+from deployments.files.rules.entries import DIGEST, PART_BYTES, PATH_MAX, SIZE_MAX
 from deployments.files.rules.repository import ADDRESS_MAX
 from deployments.remote.messages import OfAllocation
 from node.actors.rules.message import Message
@@ -82,6 +82,12 @@ class RepositoryRequest(Message):
         alias="Address",
         max_length=ADDRESS_MAX,
         description="https://HOST/PATH.git#BRANCH:FOLDER; BRANCH can also be a tag or a commit.",
+    )
+    dockerfile: str | None = Field(
+        None,
+        alias="Dockerfile",
+        max_length=PATH_MAX,
+        description="For a build: leave out what the ignore files for this Dockerfile name; empty for an inline one.",
     )
 
 

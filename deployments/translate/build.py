@@ -56,8 +56,11 @@ def read_build(service: Part, image: str, carried: Carried, environ: Variables[s
             service.lost(BUILD, f"{missing}, because {lacking}", WHERE)
         return {}
     file = _dockerfile(build, context, carried) if carried.beside is not None else {}
-    inside = "" if "dockerfile_inline" in file else file.get("dockerfile", DOCKERFILE)
-    digest = carried.context(context, inside)
+    digest = ""
+    if carried.beside is not None:
+        # A Dockerfile beside the folder travels as text, but its own ignore file counts all the same.
+        path = "" if build.text("dockerfile_inline") else build.text("dockerfile") or DOCKERFILE
+        digest = carried.beside.context(context, path)
     if not digest:
         service.lost(BUILD, missing, f"or let {DMS} deploy take the folder along, on the machine that has it")
         return {}

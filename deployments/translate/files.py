@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from capabilities.rules.product import DMS
 from deployments.ensemble import limits
-from deployments.ensemble.members.container import BUNDLE
+from deployments.ensemble.members.container import BUNDLE, MODIFIED
 from deployments.ensemble.names import SECRET
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
@@ -34,6 +34,12 @@ class Beside(Protocol):
 
     def mode(self, name: str) -> int:
         """Return the mode of an existing file."""
+
+    def modified(self, name: str) -> str:
+        """Return the time of an existing file; empty if the ensemble shall not have it."""
+
+    def announce(self, name: str) -> None:
+        """Hear that the files of a folder become a part of the ensemble."""
 
     def packed(self, name: str) -> str:
         """Return the digest of a file or folder; empty if it cannot travel."""
@@ -72,15 +78,17 @@ class Carried:
         if BUNDLE in content:
             changes = {} if read_only else {"read_only": False}
             return [{"path": _place(target), **content, **changes}]
-        return self.text(content["content"], target, path, mark, mode=self._mode(source))
+        return self.text(content["content"], target, path, mark, source=source)
 
-    def text(self, text: str, target: str, path: str, mark: Mark, *, mode: str = "") -> list[dict[str, Any]]:
-        """Return a file with this content in the form of the ensemble."""
+    def text(
+        self, text: str, target: str, path: str, mark: Mark, *, source: str = ""
+    ) -> list[dict[str, Any]]:
+        """Return a file with this content in the form of the ensemble. `source` is the file that has it here."""
         self.left -= len(text.encode())
         if self.left < 0:
             self.notes.lost(path, mark, f"{target[:80]}: {limits.PROJECT_TEXTS.exceeded}", "use a volume")
             return []
-        return [{"path": _place(target), "content": text} | ({"mode": mode} if mode else {})]
+        return [{"path": _place(target), "content": text} | self._facts(source)]
 
     def folder(self, source: str, target: str) -> list[dict[str, Any]] | None:
         """Return the files of a folder that is only read; None if it has none, or not all of them can travel."""
@@ -97,19 +105,17 @@ class Carried:
             return [{"path": _place(target), BUNDLE: digest}]
         if not readable:
             return None
+        if self.beside is not None:
+            self.beside.announce(source)
         found: list[dict[str, Any]] = []
         for name, text in texts.items():
-            mode = self._mode(posixpath.join(source, name))
-            found += self.text(text or "", posixpath.join(target, name), "", Mark(0, 0), mode=mode)
+            here, there = posixpath.join(source, name), posixpath.join(target, name)
+            found += self.text(text or "", there, "", Mark(0, 0), source=here)
         return found
 
     def packed(self, source: str) -> str:
         """Return the digest of a file or folder that travels in parts; empty if it cannot."""
         return self.beside.packed(source) if self.beside is not None and self.beside.kind(source) else ""
-
-    def context(self, source: str, dockerfile: str) -> str:
-        """Return the digest of a folder from which an image is built; empty if it cannot travel."""
-        return self.beside.context(source, dockerfile) if self.beside is not None else ""
 
     def _content(self, source: str) -> dict[str, str] | None:
         text = self.files(source)
@@ -119,10 +125,12 @@ class Carried:
             return {BUNDLE: digest}
         return None if text is None else {"content": text}
 
-    def _mode(self, source: str) -> str:
-        """Return the mode of a program; other files have the usual one."""
-        known = self.beside is not None and self.beside.kind(source) == FILE
-        return "0755" if known and self.beside and self.beside.mode(source) & OTHERS_RUN else ""
+    def _facts(self, source: str) -> dict[str, str]:
+        """Return the time of a file, and the mode of a program; other files have the usual one."""
+        if not source or self.beside is None or self.beside.kind(source) != FILE:
+            return {}
+        mode = "0755" if self.beside.mode(source) & OTHERS_RUN else ""
+        return {key: text for key, text in (("mode", mode), (MODIFIED, self.beside.modified(source))) if text}
 
     def _missing(self, source: str) -> tuple[str, str]:
         if self.files is no_files:

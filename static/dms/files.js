@@ -143,7 +143,9 @@ async function upload(gather) {
   if (busy) return;
   busy = true;
   try {
-    const entries = await gather();
+    const { agreed } = await import(document.getElementById("private-dialog").dataset.script);
+    // Whoever picks such a file by itself means it.
+    const entries = await agreed(await gather(), ({ path }) => path.split("/").slice(1));
     if (!entries.length) return;
     show("Uploading", 0);
     await send(entries);

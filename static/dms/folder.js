@@ -62,6 +62,10 @@ function order(one, other) {
   return one.steps.length - other.steps.length;
 }
 
+function timeOf(file) {
+  return file.lastModified > 0 ? { modified: (file.lastModified / 1000).toFixed(3) } : {};
+}
+
 async function upload(found) {
   const sender = new Sender(found.reduce((sum, one) => sum + (one.file ? one.file.size : 0), 0));
   found.sort(order);
@@ -76,7 +80,7 @@ async function upload(found) {
   const lines = found.map((one) => {
     const type = one.file ? "file" : "folder";
     const entry = { path: one.steps.join("/") || ".", type, mode: MODES[type] };
-    return `${JSON.stringify(one.file ? { ...entry, size: one.file.size, parts: one.parts } : entry)}\n`;
+    return `${JSON.stringify(one.file ? { ...entry, ...timeOf(one.file), size: one.file.size, parts: one.parts } : entry)}\n`;
   });
   const listed = new Blob(lines);
   const names = [];
@@ -139,7 +143,10 @@ function place(digest, name) {
   return lines.findIndex((line) => line.includes(digest)) + 1;
 }
 
-async function travel(name, found) {
+async function travel(name, all) {
+  const { agreed } = await import(document.getElementById("private-dialog").dataset.script);
+  const found = await agreed(all, (one) => one.steps);
+  if (!found.length) { say("not uploaded"); return; }
   if (!found.some((one) => one.file)) { say("there are no files in it", true); return; }
   zone.setAttribute("aria-busy", "true");
   say("uploading");

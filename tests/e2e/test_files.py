@@ -129,9 +129,14 @@ def test_a_browser_shows_uploads_and_deletes(
     deep.mkdir(parents=True)
     for number in range(3):
         (deep / f"{number}").write_bytes(b"%d" % number * 600_000)
+    (tmp_path / "folder" / ".env").touch()
     page.locator("#files-folder").set_input_files(tmp_path / "folder")
+    page.get_by_role("dialog", name="Send private files?").get_by_role(
+        "button", name="Leave them out"
+    ).click()
     expect(page.get_by_role("link", name="folder", exact=True)).to_be_visible()
     assert cp(site, "files:/data/folder", str(tmp_path / "back")).returncode == 0
+    (tmp_path / "folder" / ".env").unlink()
     assert subprocess.run(["diff", "-r", tmp_path / "folder", tmp_path / "back"]).returncode == 0
     made = "() => { const it = new DataTransfer(); it.items.add(new File(['x'], 'dropped')); return it; }"
     page.dispatch_event("#files", "drop", {"dataTransfer": page.evaluate_handle(made)})

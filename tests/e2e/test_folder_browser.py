@@ -27,7 +27,10 @@ def folder(tmp_path: Path) -> Path:
 def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     require("docker")
     page = window.open("/deployments/new/")
+    (folder / ".env").write_text("PASSWORD=1")
     page.set_input_files("#folder-input", folder)
+    expect(page.get_by_role("dialog", name="Send private files?")).to_contain_text("The folder has .env.")
+    page.get_by_role("button", name="Leave them out").click()
     expect(page.locator("#folder-state")).to_have_text(
         "my project is at /work in the container, with 2 files (line 13)"
     )
@@ -35,7 +38,9 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     first = page.input_value("#source")
 
     # Dropped from a file manager, with its empty folder.
+    (folder / ".env").unlink()
     (folder / "a.txt").write_text("changed\n")
+    os.utime(folder / "a.txt", (1_600_000_000, 1_600_000_000))
     page.locator("#folder-zone").scroll_into_view_if_needed()
     box = page.locator("#folder-zone").bounding_box()
     assert box is not None
@@ -49,11 +54,13 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     text = page.input_value("#source")
     assert text.count("bundle:") == 1
     # A change in the form keeps it.
-    page.get_by_label("Command").fill("sh -c 'cat a.txt; ls -d empty; wc -c < data/é/large'")
+    page.get_by_label("Command").fill(
+        "sh -c 'cat a.txt; stat -c %Y a.txt; ls -d empty; wc -c < data/é/large'"
+    )
     expect(page.locator("#source")).to_have_value(re.compile("wc -c"))
     assert re.findall("bundle: .*", text) == re.findall("bundle: .*", page.input_value("#source"))
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url("**/deployments/*/")
     made = page.url.rstrip("/").rpartition("/")[2]
     reached(window.site, made, "Completed")
-    assert window.site.cli("logs", made).stdout == "changed\nempty\n1300000\n"
+    assert window.site.cli("logs", made).stdout == "changed\n1600000000\nempty\n1300000\n"

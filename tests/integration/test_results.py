@@ -19,10 +19,12 @@ IMAGE = "dms.local/base:1"
 SCRIPT = """
 set -e
 test "$(pwd)" = /work && test ! -e left-behind
+test run.sh -ot .env || exit 9
 mkdir -p out/empty out/private
 printf %s "$TOKEN" | wc -c > out/length
 cat data/*.bin > out/private/all.bin
 ln -s private/all.bin out/link
+touch -r run.sh out/length
 chmod 700 out/private && chmod 4751 out/length
 touch "out/a name of $(printf 'two\\nlines')"
 exit 3
@@ -68,6 +70,8 @@ def test_results_come_back_and_the_secret_stays_where_it_is(idle: Bed, tmp_path:
     for number, blob in enumerate(blobs):
         (folder / "data" / f"{number}.bin").write_bytes(blob)
     (folder / "run.sh").write_text(SCRIPT)
+    os.utime(folder / "run.sh", (1_600_000_000, 1_600_000_000))
+    (folder / ".env").touch()
     (folder / "left-behind").write_text("x")
     (folder / ".dmsignore").write_text("left-*\n")
     wanted = {
@@ -88,6 +92,7 @@ def test_results_come_back_and_the_secret_stays_where_it_is(idle: Bed, tmp_path:
             done = one.cli(*command, IMAGE, "--", "sh", "run.sh", check=False)
             assert done.returncode == 3, done.stderr
             assert tree(out) == wanted and "there is no /work/none" in done.stderr
+            assert (out / "length").stat().st_mtime == 1_600_000_000
             (row,) = one.read("/allocations/", ordering="-created_at", limit=1)["items"]
             assert bool(row["site"]) == (place == "there")
     finally:

@@ -70,6 +70,23 @@ def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, 
     assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == FIRST)
 
 
+@pytest.mark.parametrize("orchestrator", [0, 1])
+def test_a_folder_and_its_results_travel_between_releases(
+    bed: Bed, release: str, tmp_path: Path, orchestrator: int
+) -> None:
+    if release == FIRST:
+        pytest.skip("files travel since 0.2.0")
+    here, out = bed.sites[orchestrator], tmp_path / "out"
+    (tmp_path / "source").write_text("text")
+    command = ["run", "--cpu", "0.1", "--rm", "--upload", str(tmp_path), "--results", f"made:{out}"]
+    here.cli("drain")
+    try:
+        here.cli(*command, "dms.local/base:1", "--", "sh", "-c", "cp source made; touch -d @1600000000 made")
+    finally:
+        here.cli("drain", "--off")
+    assert (out.read_text(), out.stat().st_mtime) == ("text", 1_600_000_000)
+
+
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
     ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
     assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr

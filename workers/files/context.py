@@ -3,24 +3,56 @@
 from __future__ import annotations
 
 import os
+import posixpath
 import tarfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cached_property
 
-from deployments.ensemble.members.build import DOCKERFILE_MAX_BYTES
-from deployments.files.rules.entries import LINK, Entry, text_of
+from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.files.rules.entries import FOLDER, LINK, Entry, text_of
+from deployments.files.rules.ignore import Ignored
 from workers.executors.base import Inside
 from workers.files.store import Store
 from workers.files.trees import archive
+
+LINKS_MAX = 8
+
+
+def ignored_by_build(store: Store, digest: str, dockerfile: str) -> Ignored:
+    """Return what the ignore files of a bundle leave out of an image. Raise Refusal if they are invalid."""
+
+    def read(path: str) -> bytes | None:
+        for _ in range(LINKS_MAX):
+            entry = next((one for one in store.entries(digest) if text_of(one.path) == path), None)
+            if entry is None or entry.type == FOLDER:
+                break
+            if entry.type != LINK:
+                return next(store.content(entry), b"")  # a part is larger than an ignore file may be
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(path), text_of(entry.to)))
+        return None
+
+    return Ignored.for_build(read, dockerfile)
 
 
 class Folder:
     """Implements `workers.executors.base.Context`. `fetch` brings the folder to this node, unless it is here.
 
-    `again`: another node has the folder, too, so that this one need not keep it.
+    `again`: another node has the folder, too, so that this one need not keep it. `dockerfile` is its path in the
+    folder, and empty for an inline one. The folder may come from anywhere, so its ignore files are applied here.
     """
 
-    def __init__(self, store: Store, digest: str, fetch: Callable[[], None], *, again: bool) -> None:
+    def __init__(
+        self,
+        store: Store,
+        digest: str,
+        fetch: Callable[[], None],
+        *,
+        again: bool,
+        dockerfile: str = DOCKERFILE,
+    ) -> None:
         self.fetch = fetch
+        self._dockerfile = dockerfile
         self._store, self._digest, self._again = store, digest, again
 
     def read(self, path: str) -> bytes | None:
@@ -28,7 +60,14 @@ class Folder:
         return self._store.file(self._digest, path, DOCKERFILE_MAX_BYTES)
 
     def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
-        """Yield an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
+        """Return an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
+        return self._archive(own, wanted, self._ignored)
+
+    @cached_property
+    def _ignored(self) -> Ignored:
+        return replace(ignored_by_build(self._store, self._digest, self._dockerfile), keep=())
+
+    def _archive(self, own: Mapping[str, bytes], wanted: Sequence[str], ignored: Ignored) -> Iterator[bytes]:
         for name, data in own.items():
             info = tarfile.TarInfo(name)
             info.size = len(data)
@@ -36,7 +75,9 @@ class Folder:
             yield b"\0" * (-len(data) % tarfile.BLOCKSIZE)
         if wanted:
             chosen = self._chosen([tuple(filter(None, os.fsencode(path).split(b"/"))) for path in wanted])
-            others = (entry for entry in chosen if entry.steps and text_of(entry.path) not in own)
+            others = (
+                entry for entry in ignored.kept(chosen) if entry.steps and text_of(entry.path) not in own
+            )
             yield from archive(self._store, self._digest, ".", Inside((0, 0), lambda path: None), others)
         else:
             yield b"\0" * tarfile.RECORDSIZE

@@ -18,6 +18,7 @@ from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.members.build import DOCKERFILE
 from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
 from deployments.files.rules.bundle import batches, sized_parts
 from deployments.files.rules.entries import PART_BYTES
@@ -28,12 +29,13 @@ from workers.files.context import Folder
 from workers.files.downloads import downloaded
 from workers.files.sources import HostSource, OrchestratorSource, Source
 from workers.files.store import Absent, Store
-from workers.files.trees import archive, beginning, tree_of, update
+from workers.files.trees import archive, beginning, parts_in, tree_of, update
 
 MIB = 1 << 20
 PAUSE_S = 1.0
 # Damaged parts are found one by one.
 DAMAGED_MAX = 100
+TREES_MAX = 8
 Result = TypeVar("Result")
 
 
@@ -49,7 +51,9 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
         digest = str(build[CONTEXT])
         # Only an image that does not exist yet needs its folder.
         fetch = partial(_obtained, request, store, digest, source, partial(store.verify, digest))
-        request = replace(request, context=Folder(store, digest, fetch, again=source is not None))
+        dockerfile = "" if build.get("dockerfile_inline") else str(build.get("dockerfile") or DOCKERFILE)
+        folder = Folder(store, digest, fetch, again=source is not None, dockerfile=dockerfile)
+        request = replace(request, context=folder)
     volumes = {mount.destination: mount for mount in request.mounts}
     mounts, copies = list(request.mounts), []
     for item in items:
@@ -149,6 +153,11 @@ def _fetch(
     bundle = store.bundle(digest)
     for some in _several(batches((part, PART_BYTES) for part in bundle.list)):
         get(some)
+    # A node keeps only the tree of a mounted bundle. Its next version has mostly the same parts.
+    for tree in store.trees()[:TREES_MAX]:
+        lacking = set(store.missing(part for part, _ in sized_parts(store.entries(digest))))
+        for data in parts_in(tree, store.entries(digest), lacking.__contains__):
+            store.add(data, lacking)
     seen = 0
 
     def wanted() -> Iterator[tuple[str, int]]:

@@ -23,6 +23,7 @@ from deployments.files.rules.bundle import Bundle, pieces
 from deployments.files.rules.entries import FILE, FOLDER, LINK, PART_BYTES, ROOT, Entry, Unfit, text_of
 from deployments.files.rules.repository import Repository
 from node.machine.rules.quantities import show_bytes
+from workers.files.context import ignored_by_build
 from workers.files.store import Store
 from workers.files.web import header, opened
 
@@ -202,10 +203,19 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
                 entries.append(entry)
             except Unfit as unfit:
                 left_out.append(unfit.detail)
+    bundle = _bundled(store, entries)
+    if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
+        bundle = _bundled(
+            store, list(ignored_by_build(store, bundle.digest, repository.dockerfile).kept(entries))
+        )
+    return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
+
+
+def _bundled(store: Store, entries: list[Entry]) -> Bundle:
     names = tuple(store.add(part) for part in pieces(entry.line() for entry in entries))
     bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names)
     store.add(bundle.document())
-    return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
+    return bundle
 
 
 def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:

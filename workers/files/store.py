@@ -223,6 +223,11 @@ class Store:
         """Return the folder of a bundle."""
         return self.root / "bundles" / _named(digest)
 
+    def trees(self) -> list[Path]:
+        """Return the trees of the bundles, the last used first."""
+        names = sorted(self._bundles(), key=lambda name: -_asked_at(self.place(name) / INDEX))
+        return [tree for name in names if (tree := self.place(name) / TREE).exists()]
+
     def drop_parts(self, digest: str) -> None:
         """Delete the parts of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
         with ExitStack() as stack:

@@ -8,13 +8,23 @@ import shutil
 import tarfile
 import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-from deployments.files.rules.archives import gathered
+from deployments.files.rules.archives import dated, gathered
 from deployments.files.rules.bundle import digest_of, pieces
-from deployments.files.rules.entries import FILE, FOLDER, LINK, Entry, changes, text_of
+from deployments.files.rules.entries import (
+    FILE,
+    FOLDER,
+    LINK,
+    PART_BYTES,
+    Entry,
+    changes,
+    nanoseconds_of,
+    text_of,
+)
 from workers.executors.base import Inside
 from workers.files.store import TREE, Store
 
@@ -37,20 +47,23 @@ def tree_of(store: Store, digest: str) -> Path:
     top = Path(tempfile.mkdtemp(dir=place.parent, prefix=".new-"))
     new = top / TREE
     try:
-        folders: list[tuple[Path, int]] = []
+        folders: list[tuple[Path, Entry]] = []
         single = store.bundle(digest).type == FILE
         for entry in store.entries(digest):
             path = new if single or not entry.steps else new / text_of(entry.path)
             if entry.type == FOLDER:
                 path.mkdir(0o700)
-                folders.append((path, entry.mode))
-            elif entry.type == LINK:
+                folders.append((path, entry))
+                continue
+            if entry.type == LINK:
                 path.symlink_to(text_of(entry.to))
             else:
                 _write(store, entry, path)
-        for path, mode in reversed(folders):
+            _date(path, entry)
+        for path, entry in reversed(folders):
             # The site must be able to delete it again.
-            path.chmod(readable(mode) | 0o700)
+            path.chmod(readable(entry.mode) | 0o700)
+            _date(path, entry)
         with suppress(OSError):  # another thread was quicker
             new.rename(place)
     finally:
@@ -78,16 +91,17 @@ def _entries(
     store: Store, digest: str, destination: str, inside: Inside, entries: Iterable[Entry] | None, *, own: bool
 ) -> Iterator[bytes]:
     top = posixpath.normpath(destination).strip("/")
-    single, now = store.bundle(digest).type == FILE, int(time.time())
+    single, now = store.bundle(digest).type == FILE, str(int(time.time()))
     for entry in store.entries(digest) if entries is None else entries:
         # A single file gets the name of the destination, not its own.
         info = tarfile.TarInfo(top if single or not entry.steps else f"{top}/{text_of(entry.path)}")
-        info.type, info.size, info.mtime = TYPES[entry.type], entry.size, now
+        info.type, info.size = TYPES[entry.type], entry.size
+        dated(info, entry.modified or now)
         info.mode = 0o777 if entry.type == LINK else entry.mode
         info.linkname = text_of(entry.to)
         of_root = not own and (entry.mode & 0o004 or entry.type == LINK)
         info.uid, info.gid = (0, 0) if of_root else inside.user
-        yield info.tobuf(tarfile.GNU_FORMAT, "utf-8", "surrogateescape")
+        yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
         yield from store.content(entry)
         yield b"\0" * (-entry.size % tarfile.BLOCKSIZE)
     yield b"\0" * tarfile.RECORDSIZE
@@ -123,6 +137,34 @@ def update(store: Store, digest: str, destination: str, volume: str, inside: Ins
                 yield entry
 
     return beginning(store, digest, destination, volume, inside, list(wanted()))
+
+
+def parts_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
+    """Yield guesses at the `wanted` parts of these entries, from the same paths in the tree of another bundle."""
+    shared, data = "", bytearray()
+    for entry in entries:
+        if entry.within is None:
+            if any(map(wanted, entry.parts)):
+                yield from _pieces(tree, entry)
+        elif wanted(entry.within[0]):
+            if entry.within[0] != shared:
+                yield bytes(data)
+                shared, data = entry.within[0], bytearray()
+            data[entry.within[1] :] = b"".join(_pieces(tree, entry))
+    yield bytes(data)
+
+
+def _pieces(tree: Path, entry: Entry) -> Iterator[bytes]:
+    path = tree / text_of(entry.path) if tree.is_dir() else tree
+    with suppress(OSError):
+        if path.stat().st_size == entry.size:
+            with path.open("rb") as file:
+                yield from iter(partial(file.read, PART_BYTES), b"")
+
+
+def _date(path: Path, entry: Entry) -> None:
+    if entry.modified:
+        os.utime(path, ns=(nanoseconds_of(entry.modified),) * 2, follow_symlinks=False)
 
 
 def _write(store: Store, entry: Entry, path: Path) -> None:

@@ -16,7 +16,7 @@ from deployments.ensemble.members.surroundings import matching, read_surrounding
 from deployments.ensemble.names import ALIAS, SECRET, is_host_name
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.files.rules.entries import is_digest
+from deployments.files.rules.entries import TIME, is_digest
 
 GRACE: Final = "stop_grace_period"
 GRACE_MAX_S = 600.0
@@ -40,11 +40,13 @@ EXPOSED: fragments.Schema = fragments.items(
     {"type": "integer", "minimum": 1, "maximum": MAX_PORT},
     "TCP ports inside that people can open; vm: also those that other allocations and health checks reach",
 )
+MODIFIED: Final = "modified"
 FILE: fragments.Schema = {
     "path": fragments.text("where it lies in the container"),
     "content": fragments.ANY_TEXT,
     "base64": fragments.text("the content of a file that is no text"),
     "mode": fragments.text("its rights, such as 0755; default: 0644"),
+    MODIFIED: fragments.text("the time of a file with `content` or `base64`, in seconds since 1970"),
     BUNDLE: fragments.text("the digest of an uploaded file or folder"),
     "secret": fragments.text("the name of a secret, whose value is the content"),
     URL: fragments.text("the web address from which the node downloads it, read-only"),
@@ -232,6 +234,13 @@ def read_files(execution: Fields) -> list[dict[str, Any]]:
             if not _MODE.fullmatch(mode):
                 one.error("mode", f"{mode[:20]!r} are no rights", 'such as "0755"')
             file["mode"] = mode
+        if modified := one.text(MODIFIED):
+            if not TIME.fullmatch(modified):
+                one.error(
+                    MODIFIED, f"{modified[:30]!r} is no time", 'seconds since 1970, such as "1700000000.25"'
+                )
+            _exclude(one, MODIFIED, BUNDLE, URL, "secret")
+            file[MODIFIED] = modified
         found.append(file)
     return found
 

@@ -87,6 +87,13 @@ def gathered(chunks: Iterable[bytes], size: int = BUFFER_BYTES) -> Iterator[byte
         yield b"".join(held)
 
 
+def dated(entry: tarfile.TarInfo, time: str) -> None:
+    """Give an entry of a pax archive a time that matches `TIME`, with the fraction that make looks at."""
+    entry.mtime = int(time.partition(".")[0])
+    if "." in time:
+        entry.pax_headers = {"mtime": time}
+
+
 def filled(size: int) -> int:
     """Return the size that a file has in an archive, in whole blocks."""
     return -(-size // BLOCK) * BLOCK

@@ -6,7 +6,8 @@
     {"path": "v2/app.yml", "type": "file", "mode": 420, "size": 5, "parts": ["2cf24d.."], "in": ["9f86d0..", 120]}
 
 Small files share a part: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
-is written as a lone surrogate, as Python does. A single file has one entry.
+is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
+seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ MODE_MAX: Final = 0o777
 SIZE_MAX: Final = 1 << 50
 # Files up to this size may share a part.
 SMALL_BYTES: Final = PART_BYTES // 4
+TIME: Final = re.compile(r"[0-9]{1,10}(\.[0-9]{1,9})?", re.ASCII)
+NS: Final = 10**9
 DIGEST: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 
@@ -44,6 +47,7 @@ class Entry:
     """A file, folder or link. `parts` has the digest of each part of a file, `to` the target of a link.
 
     `within`: the shared part that holds a small file, and where it begins. It says nothing about the file itself.
+    `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
     """
 
     path: bytes
@@ -53,6 +57,7 @@ class Entry:
     parts: tuple[str, ...] = ()
     to: bytes = b""
     within: tuple[str, int] | None = field(default=None, compare=False)
+    modified: str = ""
 
     @property
     def steps(self) -> tuple[bytes, ...]:
@@ -69,6 +74,8 @@ class Entry:
             found += f',"size":{self.size},"parts":[{parts}]'
             if self.within:
                 found += f',"in":["{self.within[0]}",{self.within[1]}]'
+        if self.modified:
+            found += f',"modified":"{self.modified}"'
         return f"{found}}}\n".encode()
 
     @classmethod
@@ -85,6 +92,7 @@ class Entry:
                 parts=tuple(document["parts"]) if kind == FILE else (),
                 to=_bytes_of(document["to"]) if kind == LINK else b"",
                 within=tuple(document["in"]) if "in" in document else None,
+                modified=document.get("modified", ""),
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as fault:
             raise Unfit(f"no entry of a folder: {type(fault).__name__}: {fault}"[:200]) from None
@@ -98,6 +106,8 @@ class Entry:
             raise Unfit(f"{shown(self.path)} is no path inside the folder")
         if self.type not in (FILE, FOLDER, LINK) or not (steps or self.type == FOLDER):
             raise Unfit(f"{shown(self.path)} is no file, folder or link")
+        if self.modified != "" and not (isinstance(self.modified, str) and TIME.fullmatch(self.modified)):
+            raise Unfit(f"{shown(self.path)} has no valid time")
         if self.type == LINK:
             if why := leaves(self.to, len(steps) - 1):
                 raise Unfit(f"the link {shown(self.path)} {why}")
@@ -178,6 +188,18 @@ def changes(before: Iterable[Entry], now: Iterable[Entry]) -> Iterator[tuple[Ent
         same = last if last is not None and last.steps == entry.steps else None
         if same != entry:
             yield same, entry
+
+
+def time_of(nanoseconds: int) -> str:
+    """Return the time of a file as text, which JSON does not round. Tar's headers write it in the same way."""
+    seconds, rest = divmod(min(max(nanoseconds, 0), 2**33 * NS - 1), NS)
+    return f"{seconds}.{rest:09}".rstrip("0").rstrip(".")
+
+
+def nanoseconds_of(time: str) -> int:
+    """Return the number of a time that matches `TIME`."""
+    seconds, _, rest = time.partition(".")
+    return min(int(seconds), 2**33) * NS + int(rest.ljust(9, "0"))
 
 
 def is_digest(text: object) -> bool:

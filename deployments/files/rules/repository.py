@@ -20,13 +20,17 @@ def is_address(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Repository:
-    """A repository with a branch, tag or commit (empty: its own default), and a folder in it (empty: all)."""
+    """A repository with a branch, tag or commit (empty: its own default), and a folder in it (empty: all).
+
+    With a `dockerfile`, only the files for its build are wanted; an inline one has an empty path.
+    """
 
     HINT: ClassVar = "write https://HOST/PATH.git#BRANCH:FOLDER; the repository must be public"
 
     url: str
     ref: str = ""
     folder: str = ""
+    dockerfile: str | None = None
 
     @classmethod
     def parse(cls, text: str) -> Repository:

@@ -16,6 +16,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
+from deployments.files.rules.ignore import Ignored
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
@@ -24,7 +25,7 @@ from dmsweb.cli.deployment.follower import Follower
 from dmsweb.cli.deployment.show import tell_public
 from dmsweb.cli.deployment.single import Single, Unclear, variables
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
-from dmsweb.cli.files.ignore import Ignored
+from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import Folder, fetch
 from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.stdin import Feeder, comes, has_input
@@ -208,7 +209,9 @@ def _brought(session: Session, folder: Path | str) -> tuple[str, int]:
     if isinstance(folder, str):
         fetched = fetch(session, folder)
         return fetched.digest, fetched.size
-    found = upload(session, folder, str(folder), ignored=Ignored.of(folder))
+    ignored = Ignored.for_upload(files_of(folder))
+    warn_of_private(session.output, folder, f"the folder {folder}", ignored)
+    found = upload(session, folder, str(folder), ignored=ignored, dated=True)
     return found.digest, found.bundle.size
 
 

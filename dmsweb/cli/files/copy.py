@@ -13,6 +13,7 @@ import click
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.archives import Broken, gathered, sifted
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.files.ignore import warn_of_private
 from dmsweb.cli.files.results import FROM_WORKLOAD, machine
 from workers.browse.packer import name_of, packed
 from workers.browse.tree import CHUNK_BYTES, Fault
@@ -101,6 +102,7 @@ def _upload(session: Session, source: str, deployment: str, path: str) -> int:
     else:
         facts, chunks = packed(machine(), _absolute(source), left_out.append)
         size = facts["size"] if facts["type"] == "file" else None
+        warn_of_private(session.output, Path(source), f"the folder {source}", None)
     with Work(session, deployment, "unpack", path) as work:
         with _progress(session, size) as seen:
             try:

@@ -1,62 +1,89 @@
-"""Finds the files that stay behind when a folder travels: those in its `.dmsignore`, or else in its `.dockerignore`."""
+"""Reads the ignore files of a folder of this machine, and warns of private files that they do not name."""
 
 from __future__ import annotations
 
 import os
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
 
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.ignore import DMSIGNORE, DOCKERIGNORE, IGNORE_MAX_BYTES, Ignored, Read
+from dmsweb.cli.common.output import Output
+from workers.browse.tree import shown
 
-if TYPE_CHECKING:
-    from pathspec import PathSpec
+# static/dms/private.js has the same names.
+PRIVATE = re.compile(r"\.venv|\.env(?!\.(example|sample|template)$)(\..+)?")
+# The search begins at the top of a folder, and must not delay a large upload.
+LOOKED_MAX = 20_000
+NAMED_MAX = 6
 
-NAMES = (".dmsignore", ".dockerignore")
+
+def files_of(folder: Path) -> Read:
+    """Return a function that reads the ignore files of a folder. It raises Refusal if one cannot be read."""
+
+    def read(name: str) -> bytes | None:
+        try:
+            with (folder / name).open("rb") as file:
+                return file.read(IGNORE_MAX_BYTES + 1)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except OSError as fault:
+            raise Refusal("unreadable_file", f"{folder / name}: {fault.strerror}") from None
+
+    return read
 
 
-class Ignored:
-    """The patterns of one folder, with Docker's rules. Without any, nothing stays behind.
+def warn_of_private(output: Output, folder: Path, name: str, ignored: Ignored | None) -> None:
+    """Name the secrets, environments and files that Git ignores, if they are about to leave this machine.
 
-    Git's rules differ in one point: there, a pattern without a slash also holds in the folders below.
+    `ignored` is None where ignore files do not count. Whoever has written a `.dmsignore` has made their choice.
     """
+    if ignored is not None and (folder / DMSIGNORE).exists():
+        return
+    chosen = ignored is not None and (folder / DOCKERIGNORE).exists()
+    of_git = (lambda path: False) if chosen else _git_ignores(folder)
+    found = sorted(_private(folder, ignored or Ignored(), of_git), key=lambda path: not _is_private(path))
+    if not found:
+        return
+    more = f" and {len(found) - NAMED_MAX} more" if len(found) > NAMED_MAX else ""
+    output.log(f"warning: {name} is sent with {', '.join(map(shown, found[:NAMED_MAX]))}{more}")
+    way = "move them out of the folder" if ignored is None else f"name them in {folder / DMSIGNORE}"
+    output.log(f"  hint: .gitignore does not count here; to keep them on this machine, {way}")
 
-    def __init__(self, patterns: list[str]) -> None:
-        self._spec: PathSpec[Any] | None = None
-        # Exceptions could name something in any folder if they begin with a wildcard.
-        self._exceptions = [f"{one[1:].strip('/')}/" for one in patterns if one.startswith("!")]
-        if patterns:
-            from pathspec import PathSpec
 
-            anchored = (
-                "!/" + one[1:].strip("/") if one.startswith("!") else f"/{one.strip('/')}" for one in patterns
-            )
-            # Git gives up on a folder that matches. Here, an exception below it must not bring back the rest.
-            whole = (line for one in anchored for line in (one, f"{one}/**"))
-            self._spec = PathSpec.from_lines("gitignore", whole)
+def _is_private(path: str) -> bool:
+    return PRIVATE.fullmatch(path.rstrip("/").rpartition("/")[2]) is not None
 
-    @classmethod
-    def of(cls, folder: Path, keep: str = "") -> Self:
-        """Read the patterns of a folder. Raise Refusal if they cannot be read. The file `keep` travels in any case."""
-        for name in NAMES:
-            try:
-                text = (folder / name).read_text(encoding="utf-8-sig")
-            except FileNotFoundError:
+
+def _git_ignores(folder: Path) -> Callable[[str], bool]:
+    with suppress(OSError, ValueError):  # no file, or one that Git would complain of
+        lines = (folder / ".gitignore").read_text(encoding="utf-8", errors="replace").splitlines()
+        from pathspec import GitIgnoreSpec
+
+        return GitIgnoreSpec.from_lines(lines).match_file
+    return lambda path: False
+
+
+def _private(top: Path, ignored: Ignored, of_git: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the paths that travel and look private, the upper ones first. That of a folder ends with a slash."""
+    waiting, left = deque([""]), LOOKED_MAX
+    while waiting and left:
+        above = waiting.popleft()
+        places = []
+        with suppress(OSError), os.scandir(top / above) as listed:
+            places = sorted(islice(listed, left), key=lambda place: place.name)
+        left -= len(places)
+        for place in places:
+            is_folder, path = place.is_dir(follow_symlinks=False), above + place.name
+            if place.name == ".git" or (is_folder and ignored.matches_all(os.fsencode(path))):
                 continue
-            except (OSError, UnicodeDecodeError) as fault:
-                reason = fault.strerror if isinstance(fault, OSError) else "it is no UTF-8 text"
-                raise Refusal("unreadable_file", f"{folder / name}: {reason}") from None
-            lines = (os.path.normpath(line.strip()) for line in text.splitlines() if line.strip())
-            patterns = [line for line in lines if not line.startswith("#") and line not in (".", "/")]
-            return cls([*patterns, f"!{os.path.normpath(keep)}"] if keep and patterns else patterns)
-        return cls([])
-
-    def matches(self, path: bytes) -> bool:
-        """Say whether the file or folder at `path`, below the folder, stays behind."""
-        return self._spec is not None and self._spec.match_file(os.fsdecode(path))
-
-    def matches_all(self, path: bytes) -> bool:
-        """Say whether everything in a matching folder stays behind, too, because no exception can name any of it."""
-        folder = f"{os.fsdecode(path)}/"
-        return not any(
-            one.startswith(folder) or set("*?[") & set(one[: len(folder)]) for one in self._exceptions
-        )
+            travels = not ignored.matches(os.fsencode(path))
+            path += "/" * is_folder
+            if travels and (_is_private(path) or of_git(path)):
+                yield path
+            elif is_folder:
+                waiting.append(path)

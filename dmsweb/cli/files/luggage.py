@@ -8,10 +8,11 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.entries import FILE, FOLDER
+from deployments.files.rules.entries import FILE, FOLDER, time_of
+from deployments.files.rules.ignore import Ignored
 from deployments.files.rules.repository import is_address
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.ignore import Ignored
+from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import fetch
 from dmsweb.cli.files.scan import scan
 from dmsweb.cli.files.upload import upload
@@ -25,7 +26,8 @@ class Packed:
 
     name: str
     digest: str
-    ignored: Ignored
+    ignored: Ignored | None
+    dated: bool
 
 
 class Luggage:
@@ -37,9 +39,10 @@ class Luggage:
     def __init__(self, *, packs: bool = True, site: Session | None = None) -> None:
         self.folder = Path()
         self.site = site
-        self._repositories: dict[str, str] = {}
+        self._repositories: dict[tuple[str, str | None], str] = {}
         self.packs = packs
-        self._found: dict[tuple[Path, bool, str], Packed] = {}
+        self._found: dict[tuple[Path, bool, str | None], Packed] = {}
+        self._warned: set[tuple[Path, bool]] = set()
 
     def kind(self, name: str) -> str:
         """Return `file` or `folder`, and an empty text for anything else."""
@@ -52,29 +55,47 @@ class Luggage:
         """Return the mode of an existing file."""
         return self._place(name).stat().st_mode & 0o777
 
-    def packed(self, name: str, *, ignoring: bool = False, keep: str = "") -> str:
+    def modified(self, name: str) -> str:
+        """Return the time of an existing file; empty if nothing travels, because the text is then for keeping."""
+        return time_of(self._place(name).stat().st_mtime_ns) if self.packs else ""
+
+    def announce(self, name: str, ignored: Ignored | None = None) -> None:
+        """Warn once of the private files in a folder that is about to travel."""
+        key = (self._place(name).resolve(), ignored is None)
+        if self.site is not None and key not in self._warned:
+            self._warned.add(key)
+            warn_of_private(self.site.output, self._place(name), f"the folder {name}", ignored)
+
+    def packed(self, name: str, *, ignoring: bool = False, dockerfile: str | None = None) -> str:
         """Return the digest of a file or folder, empty if it cannot travel. Raise Refusal if it is too large.
 
-        With `ignoring`, what the folder's `.dmsignore` or `.dockerignore` names stays behind, but not the file `keep`.
+        With `ignoring`, what the folder's ignore files name stays behind. With a `dockerfile`, the folder is for a
+        build. Its files have no times then, so that a changed time alone builds nothing again.
         """
         if not self.packs:
             return ""
         if is_address(name) and self.site is not None:
-            if name not in self._repositories:
-                self._repositories[name] = fetch(self.site, name).digest
-            return self._repositories[name]
-        key = (self._place(name).resolve(), ignoring, keep)
+            if (name, dockerfile) not in self._repositories:
+                self._repositories[name, dockerfile] = fetch(self.site, name, dockerfile).digest
+            return self._repositories[name, dockerfile]
+        key = (self._place(name).resolve(), ignoring, dockerfile)
         if key not in self._found:
-            place = key[0]
+            place, read, ignored = key[0], files_of(key[0]), None
             if not ignoring:
                 _demand_small(place, name)
-            ignored = Ignored.of(place, keep) if ignoring and place.is_dir() else Ignored([])
             try:
-                digest = scan(place, ignored=ignored).digest
+                if ignoring:
+                    ignored = (
+                        Ignored.for_upload(read)
+                        if dockerfile is None
+                        else Ignored.for_build(read, dockerfile)
+                    )
+                self.announce(name, ignored)
+                digest = scan(place, ignored=ignored, dated=dockerfile is None).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
-            self._found[key] = Packed(name, digest, ignored)
+            self._found[key] = Packed(name, digest, ignored, dated=dockerfile is None)
         return self._found[key].digest
 
     def carried(self, name: str) -> str:
@@ -83,12 +104,12 @@ class Luggage:
 
     def context(self, name: str, dockerfile: str) -> str:
         """Return the digest of a folder from which an image is built."""
-        return self.packed(name, ignoring=True, keep=dockerfile)
+        return self.packed(name, ignoring=True, dockerfile=dockerfile)
 
     def upload(self, session: Session) -> None:
         """Upload everything that was packed, and name what had to be left out."""
         for (place, _, _), packed in self._found.items():
-            found = upload(session, place, packed.name, ignored=packed.ignored)
+            found = upload(session, place, packed.name, ignored=packed.ignored, dated=packed.dated)
             if found.digest != packed.digest:
                 said = f"{packed.name} changed while it was read"
                 raise Refusal("file_changed", said, hint="try again when nothing writes to it")

@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from capabilities.rules.refusal import Refusal
 from deployments.files.rules.repository import is_address
 from dmsweb.cli.common.session import Session
 
@@ -34,9 +35,18 @@ class Folder(click.Path):
         return value if isinstance(value, str) and is_address(value) else super().convert(value, param, ctx)
 
 
-def fetch(session: Session, address: str) -> Fetched:
-    """Let the site fetch the files of a repository, and say which commit they are."""
-    answer = session.call("/dms/node/deployment/files/git", {"Address": address}, timeout_s=FETCH_S)
+def fetch(session: Session, address: str, dockerfile: str | None = None) -> Fetched:
+    """Let the site fetch the files of a repository, or those for a Dockerfile, and say which commit they are."""
+    asked = {"Address": address} | ({} if dockerfile is None else {"Dockerfile": dockerfile})
+    try:
+        answer = session.call("/dms/node/deployment/files/git", asked, timeout_s=FETCH_S)
+    except Refusal as refusal:
+        if dockerfile is None or refusal.code != "invalid_request" or "Dockerfile" not in refusal.detail:
+            raise
+        session.output.log(
+            f"warning: {address}: the site's release does not apply its .dockerignore; 0.3.0 does"
+        )
+        return fetch(session, address)
     session.output.log(f"{address} is at commit {answer['Commit'][:12]}")
     for text in answer["LeftOut"]:
         session.output.log(f"{address}: left out: {text}")

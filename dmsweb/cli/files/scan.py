@@ -10,7 +10,7 @@ import os
 import stat
 import zlib
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -28,8 +28,9 @@ from deployments.files.rules.entries import (
     checked,
     leaves,
     shown,
+    time_of,
 )
-from dmsweb.cli.files.ignore import Ignored
+from deployments.files.rules.ignore import Ignored
 
 # On average so many small files share a part, unless it is full before.
 TOGETHER: Final = 64
@@ -60,10 +61,13 @@ def scan(
     *,
     ignored: Ignored | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
-    hint: str = "leave some of them out",
+    dated: bool = False,
 ) -> Scanned:
-    """Read a file or folder, and give all its parts to `sink`. Raise Refusal if it cannot be read, or is too large."""
-    reader = Reader(path, sink, ignored or Ignored([]))
+    """Read a file or folder, and give all its parts to `sink`. Raise Refusal if it cannot be read, or is too large.
+
+    With `dated`, the files keep their times, which then count for the digest.
+    """
+    reader = Reader(path, sink, ignored or Ignored(), dated=dated)
     listed, names = bytearray(), list[str]()
 
     def write(size: int) -> None:
@@ -92,7 +96,8 @@ def scan(
 class Reader:
     """Reads the entries of one file or folder."""
 
-    def __init__(self, top: Path, sink: Sink, ignored: Ignored) -> None:
+    def __init__(self, top: Path, sink: Sink, ignored: Ignored, *, dated: bool = False) -> None:
+        self._dated = dated
         self.left_out: list[str] = []
         self._top = os.fsencode(top)
         self._sink = sink
@@ -126,7 +131,7 @@ class Reader:
         self._sink(digest, data)
         for entry, content in waiting:
             if content:
-                yield Entry(entry.path, FILE, entry.mode, entry.size, entry.parts, within=(digest, at))
+                yield replace(entry, within=(digest, at))
                 at += len(content)
             else:
                 yield entry
@@ -137,7 +142,7 @@ class Reader:
         if stat.S_ISREG(status.st_mode):
             yield self._file(self._top, os.path.basename(self._top))  # noqa: PTH119
             return
-        yield Entry(ROOT, FOLDER, status.st_mode & 0o777), b""
+        yield self._entry(ROOT, FOLDER, status), b""
         yield from self._below(self._top, b"")
 
     def _below(self, folder: bytes, path: bytes) -> Iterator[Found]:
@@ -153,7 +158,7 @@ class Reader:
                 first = next(below, None)
                 if left and first is None:
                     continue
-                yield Entry(inside, FOLDER, place.stat(follow_symlinks=False).st_mode & 0o777), b""
+                yield self._entry(inside, FOLDER, place.stat(follow_symlinks=False)), b""
                 if first is not None:
                     yield first
                 yield from below
@@ -164,7 +169,10 @@ class Reader:
                 if why := leaves(to, inside.count(b"/")):
                     self.left_out.append(f"{shown(inside)} {why}")
                 else:
-                    yield Entry(inside, LINK, to=to), b""
+                    yield (
+                        Entry(inside, LINK, to=to, modified=self._time(place.stat(follow_symlinks=False))),
+                        b"",
+                    )
             elif place.is_file(follow_symlinks=False):
                 yield self._file(place.path, inside)
             else:
@@ -172,10 +180,10 @@ class Reader:
 
     def _file(self, place: bytes, path: bytes) -> Found:
         with open(place, "rb", buffering=0) as file:  # noqa: PTH123 - names are bytes
-            mode = os.fstat(file.fileno()).st_mode & 0o777
+            status = os.fstat(file.fileno())
             data = file.read(SMALL_BYTES + 1) or b""
             if len(data) <= SMALL_BYTES:
-                return Entry(path, FILE, mode, len(data), (digest_of(data),) if data else ()), data
+                return self._entry(path, FILE, status, len(data), (digest_of(data),) if data else ()), data
             parts, size = list[str](), 0
             while data:
                 while len(data) < PART_BYTES and (more := file.read(PART_BYTES - len(data))):
@@ -184,4 +192,12 @@ class Reader:
                 self._sink(parts[-1], data)
                 size += len(data)
                 data = file.read(PART_BYTES) or b""
-        return Entry(path, FILE, mode, size, tuple(parts)), b""
+        return self._entry(path, FILE, status, size, tuple(parts)), b""
+
+    def _entry(
+        self, path: bytes, kind: str, status: os.stat_result, size: int = 0, parts: tuple[str, ...] = ()
+    ) -> Entry:
+        return Entry(path, kind, status.st_mode & 0o777, size, parts, modified=self._time(status))
+
+    def _time(self, status: os.stat_result) -> str:
+        return time_of(status.st_mtime_ns) if self._dated else ""

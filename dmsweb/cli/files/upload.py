@@ -12,9 +12,9 @@ from typing import TypeVar
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import frame
+from deployments.files.rules.ignore import Ignored
 from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.ignore import Ignored
 from dmsweb.cli.files.scan import Scanned, scan
 
 FILES = "/dms/node/deployment/files"
@@ -36,12 +36,13 @@ def upload(
     *,
     ignored: Ignored | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
+    dated: bool = False,
 ) -> Scanned:
     """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
     with Progress(session.output, f"uploading {name}") as progress:
         sender = Sender(session, progress)
         with sender:
-            found = scan(path, sender.take, ignored=ignored, most_bytes=most_bytes)
+            found = scan(path, sender.take, ignored=ignored, most_bytes=most_bytes, dated=dated)
         patiently(lambda: session.call(f"{FILES}/complete", {"Bundle": found.digest}))
     for text in found.left_out:
         session.output.log(f"{name}: left out: {text}")

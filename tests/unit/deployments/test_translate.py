@@ -421,6 +421,9 @@ class Packs:
     def mode(self, name: str) -> int:
         return 0o755 if name == "./run" else 0o644
 
+    def modified(self, name: str) -> str:
+        return ""
+
     def packed(self, name: str) -> str:
         return hashlib.sha256(name.encode()).hexdigest()
 

@@ -12,11 +12,14 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import unframed
+from deployments.ensemble.parts import for_release
+from deployments.files.rules.bundle import digest_of, unframed
 from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.ignore import Ignored
 from dmsweb.cli.common.output import Output
+from dmsweb.cli.deployment.translate import converted
 from dmsweb.cli.files import upload as uploading
-from dmsweb.cli.files.ignore import Ignored
+from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.scan import Reader, scan
 from workers.files.store import Store
@@ -101,7 +104,7 @@ def test_what_the_folder_ignores_stays_behind(tmp_path: Path) -> None:
         (tmp_path / name).write_text(name)
     (tmp_path / ".dockerignore").write_text("*\n")
     (tmp_path / ".dmsignore").write_text("# comment\n\n**/*.pyc\n/cache/\n!cache/deep/keep\n.d*\n")
-    ignored = Ignored.of(tmp_path)
+    ignored = Ignored.for_upload(files_of(tmp_path))
     found = [os.fsdecode(entry.path) for entry in Reader(tmp_path, lambda *_: None, ignored).entries()]
     assert found == [".", "cache", "cache/deep", "cache/deep/keep", "data", "data/cache", "keep.py", "sub"]
 
@@ -137,3 +140,60 @@ def test_links_that_lead_out_stay_behind_and_are_named(folder: Path) -> None:
         "'pipe' is no file, folder or link",
     ]
     assert found.bundle.entries == 1 + 301 + 1
+
+
+def test_a_changed_time_sends_no_content_again(tmp_path: Path, folder: Path) -> None:
+    site: Any = Played(Store(tmp_path / "store"))
+    first = uploading.upload(site, folder, "top", dated=True)
+    for path in folder.iterdir():
+        os.utime(path, (5, 5))
+    site.bodies.clear()
+    second = uploading.upload(site, folder, "top", dated=True)
+    sent = {digest_of(part) for body in site.bodies for part in unframed(body)}
+    assert second.digest != first.digest and sent == {second.digest, *second.bundle.list}
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Path:
+    """A folder with private files and only a .gitignore."""
+    for name in (
+        ".env",
+        ".env.example",
+        ".venv/bin/python",
+        "api/.env.local",
+        "out/a",
+        "main.py",
+        "Dockerfile",
+    ):
+        (tmp_path / "app" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "app" / name).write_text(name)
+        os.utime(tmp_path / "app" / name, ns=(0, 1_700_000_000_250_000_000))
+    (tmp_path / "app" / ".gitignore").write_text("out/\n")
+    return tmp_path
+
+
+def translated(project: Path, service: str) -> Any:
+    site: Any = Played(Store(project / "store"))
+    content = f"services: {{web: {{image: x, {service}}}}}".encode()
+    return converted(["compose.yaml"], project, content=content, luggage=Luggage(site=site)).ensemble
+
+
+@pytest.mark.parametrize("service", ["build: ./app", "volumes: [./app:/app]", "volumes: ['./app:/app:ro']"])
+def test_private_files_are_named_before_they_are_sent(
+    project: Path, service: str, capfd: pytest.CaptureFixture[str]
+) -> None:
+    translated(project, service)
+    assert "the folder ./app is sent with .env, .venv/, api/.env.local, out/\n" in capfd.readouterr().err
+
+
+def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    (project / "app" / ".dockerignore").write_text("**/.env*\n.venv\n")
+    translated(project, "build: ./app")
+    assert not capfd.readouterr().err
+
+
+def test_a_short_text_has_its_time_except_for_earlier_releases(project: Path) -> None:
+    ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
+    for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
+        (file,) = for_release(ensemble, version).allocations["web"].execution.params["files"]
+        assert file.get("modified") == time

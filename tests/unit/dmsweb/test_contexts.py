@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import io
+import os
+import tarfile
 from pathlib import Path
 
 import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
+from deployments.files.rules.ignore import Ignored, Patterns
 from dmsweb.cli.files.context import packed_by, with_contexts
-from dmsweb.cli.files.ignore import Ignored
+from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.scan import scan
+from workers.files.context import Folder
+from workers.files.store import Store
 
 TEXT = """\
 allocations:
@@ -46,7 +53,55 @@ def test_a_digest_takes_the_place_of_each_folder(tmp_path: Path) -> None:
 
 def test_the_dockerfile_travels_even_if_it_is_ignored(tmp_path: Path) -> None:
     (tmp_path / ".dockerignore").write_text("*\n")
-    ignored = Ignored.of(tmp_path, "docker/web")
+    ignored = Ignored.for_build(files_of(tmp_path), "docker/web")
     paths = (b"secret", b"docker/other", b"docker/web")
     assert [ignored.matches(path) for path in paths] == [True, True, False]
     assert not ignored.matches_all(b"docker")
+
+
+def written(top: Path, files: dict[str, str]) -> Path:
+    for name, text in files.items():
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).write_text(text)
+    return top
+
+
+@pytest.mark.parametrize("by_command_line", [True, False])
+@pytest.mark.parametrize(
+    ("files", "left"),
+    [
+        ({".dockerignore": "**.key\nDockerfile"}, ["data/a"]),
+        ({".dockerignore": "tls", ".dmsignore": "data\n!tls\n.dms*"}, ["Dockerfile"]),
+        ({"Dockerfile.dockerignore": "tls\nDocker*", ".dockerignore": "data"}, ["data/a"]),
+    ],
+)
+def test_an_image_gets_nothing_that_docker_leaves_out(
+    tmp_path: Path, files: dict[str, str], left: list[str], by_command_line: bool
+) -> None:
+    top = written(
+        tmp_path / "top", {"Dockerfile": "FROM x", "tls/server.key": "private", "data/a": "", **files}
+    )
+    store = Store(tmp_path / "store")
+    ignored = Ignored.for_build(files_of(top), "Dockerfile") if by_command_line else None
+    digest = scan(top, lambda _, data: store.add(data), ignored=ignored).digest
+    assert by_command_line == (store.file(digest, "tls/server.key", 100) is None)
+    folder = Folder(store, digest, lambda: None, again=False)
+    with tarfile.open(fileobj=io.BytesIO(b"".join(folder.archive({".dockerignore": b""}, ["/"])))) as tar:
+        assert [os.path.normpath(one.name) for one in tar if one.isreg()] == [".dockerignore", *left]
+    assert folder.read("Dockerfile") == b"FROM x"
+
+
+def test_a_changed_time_changes_a_mounted_folder_but_builds_nothing_again(tmp_path: Path) -> None:
+    written(tmp_path, {"Dockerfile": "FROM x", "source": ""})
+    digests = []
+    for time in (1, 2):
+        os.utime(tmp_path / "source", (time, time))
+        luggage = Luggage()
+        digests.append((luggage.packed(str(tmp_path)), luggage.context(str(tmp_path), "Dockerfile")))
+    assert digests[0][0] != digests[1][0] and digests[0][1] == digests[1][1]
+
+
+def test_a_hostile_pattern_is_judged_and_a_wrong_one_is_named() -> None:
+    assert not Patterns(b"*a" * 200 + b"b\n" + b"**/" * 30_000 + b"c", "x").matches("a" * 250)
+    with pytest.raises(Refusal, match=r"\.dockerignore, line 2: '\[a' is no pattern"):
+        Patterns(b"a\n[a", ".dockerignore")

@@ -5,8 +5,10 @@ from __future__ import annotations
 import io
 import os
 import stat
+import subprocess
 import tarfile
 from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -40,7 +42,7 @@ def folder(tmp_path: Path) -> Path:
 
 def filled(store: Store, path: Path) -> str:
     """Upload a folder as the command line does, without a site."""
-    return scan(path, lambda digest, data: store.add(data)).digest
+    return scan(path, lambda digest, data: store.add(data), dated=True).digest
 
 
 def test_a_folder_comes_out_as_it_went_in(tmp_path: Path, folder: Path) -> None:
@@ -153,6 +155,34 @@ def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: P
     with pytest.raises(Absent):
         store.verify(whole)
     assert tree_of(store, whole).is_dir() and store.has(whole)
+
+
+def test_files_keep_their_times_in_a_tree_and_in_an_archive(tmp_path: Path, folder: Path) -> None:
+    for number, path in enumerate([folder, *folder.rglob("*")]):
+        os.utime(path, ns=(0, 10**18 + number * 700_000_001), follow_symlinks=False)
+    store = Store(tmp_path / "store")
+    digest = filled(store, folder)
+    store.complete(digest)
+    data = b"".join(archive(store, digest, "/copy", Inside((0, 0), lambda path: None)))
+    subprocess.run(["tar", "x", "-C", tmp_path], input=data, check=True)
+
+    def times(top: Path) -> dict[Path, int]:
+        return {path.relative_to(top): path.lstat().st_mtime_ns for path in [top, *top.rglob("*")]}
+
+    assert times(tree_of(store, digest)) == times(folder) == times(tmp_path / "copy")
+
+
+def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folder: Path) -> None:
+    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    source = Played(there)
+    for time in (1, 2):
+        os.utime(folder / "sub" / "large", (time, time))
+        digest = filled(there, folder)
+        source.asked.clear()
+        tree = obtain(here, digest, source, partial(tree_of, here, digest))
+        here.drop_parts(digest)
+    assert source.asked == [digest, *there.bundle(digest).list]
+    assert ((tree / "sub" / "large").read_bytes(), (tree / "sub" / "large").stat().st_mtime) == (LARGE, 2)
 
 
 def test_what_nobody_uses_goes_after_a_while(tmp_path: Path, folder: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -37,6 +38,8 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     (folder / "src.txt").write_bytes(LARGE)
     (folder / "inside").symlink_to("src/run.sh")
     (folder / "outside").symlink_to("/etc/passwd")
+    (folder / "src" / "rules").write_text("*.txt\n")
+    (folder / "src" / ".dockerignore").symlink_to("rules")
     git(folder, "add", ".")
     git(folder, "update-index", "--add", "--cacheinfo", f"160000,{'1' * 40},module")
     git(folder, "commit", "-qm", "Go on")
@@ -62,6 +65,8 @@ def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
         ".": 0o755,
         "inside": 0,
         "src": 0o755,
+        "src/.dockerignore": 0,
+        "src/rules": 0o644,
         "src/run.sh": 0o755,
         "src/ä b.txt": 0o644,
         "src.txt": 0o644,
@@ -81,7 +86,13 @@ def test_a_tag_and_a_folder_are_named_behind_the_address(address: str, tmp_path:
         "old.txt",
     }
     found = fetched(store, Repository.parse(f"{address}#main:src/"))
-    assert set(names(store, found.bundle.digest)) == {".", "run.sh", "ä b.txt"}
+    assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh", "ä b.txt"}
+
+
+def test_a_repository_for_a_build_lacks_what_it_ignores(address: str, tmp_path: Path) -> None:
+    store = Store(tmp_path)
+    found = fetched(store, replace(Repository.parse(f"{address}#main:src"), dockerfile="Dockerfile"))
+    assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh"}
 
 
 @pytest.mark.parametrize(

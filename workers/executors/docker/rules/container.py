@@ -17,9 +17,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from deployments.ensemble.members.container import BUNDLE, URL
+from deployments.ensemble.members.container import BUNDLE, MODIFIED, URL
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
+from deployments.files.rules.archives import dated
 from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF
@@ -82,6 +83,7 @@ def files_archive(files: Sequence[Mapping[str, Any]]) -> bytes:
             body = base64.b64decode(data) if data else str(file.get("content") or "").encode()
             entry = tarfile.TarInfo(str(file["path"]).lstrip("/"))
             entry.mode, entry.size = int(str(file.get("mode") or "644"), 8), len(body)
+            dated(entry, str(file.get(MODIFIED) or 0))
             tar.addfile(entry, io.BytesIO(body))
     return buffer.getvalue()
 
