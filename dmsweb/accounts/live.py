@@ -10,7 +10,7 @@ from django.contrib.sessions.models import Session
 from django.db.models.signals import post_delete
 from django.dispatch import receiver
 
-from capabilities.models import Identity
+from capabilities.models import Identity, TeamMembership
 from node.pages.live import account_group, changed
 
 
@@ -28,6 +28,12 @@ def identity_changed(identity: Identity) -> None:
 @receiver([password_changed, password_reset, password_set])
 def _password_changed(sender: Any, user: Any = None, **kwargs: Any) -> None:
     account_changed(getattr(user, "pk", None))
+
+
+@receiver(post_delete, sender=TeamMembership)
+def _team_left(sender: Any, instance: TeamMembership, **kwargs: Any) -> None:
+    """Announce the end of a place in a team, also when the whole team or its organisation is removed."""
+    identity_changed(instance.identity)
 
 
 @receiver(post_delete, sender=Session)

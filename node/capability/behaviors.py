@@ -6,6 +6,7 @@ from typing import Any
 
 from pydantic import Field
 
+from capabilities.models import Identity
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.capability import benchmark as benchmarks
@@ -13,7 +14,7 @@ from node.capability.rules.preferences import POLICIES
 from node.capability.services import capability_set, place_of, preferences_set, source_of
 from node.machine.services.ledger import ledger
 from node.models import BenchmarkRun, Node, Reservation
-from node.selectors import amount_of, onboarded
+from node.selectors import amount_of, onboarded, reservations_visible_to
 
 
 class BenchmarkRequest(OnNode):
@@ -69,7 +70,9 @@ class CapabilityResponse(Message):
     registered: MachineCapability = Field(alias="Registered")
     available: MachineCapability = Field(alias="Available")
     locked: dict[str, dict[str, Any]] = Field(
-        default_factory=dict, alias="Locked", description="Committed resources by allocation."
+        default_factory=dict,
+        alias="Locked",
+        description="Committed resources by allocation: of all people only for operators.",
     )
 
 
@@ -139,7 +142,7 @@ def benchmark_status(call: Call, request: OnNode) -> BenchmarkResponse:
     return _run(benchmarks.newest(call.node), call.node)
 
 
-def _capability(node: Node) -> CapabilityResponse:
+def _capability(reader: Identity, node: Node) -> CapabilityResponse:
     done = benchmarks.newest_done(node)
     offer = onboarded(node)
     said = {
@@ -150,25 +153,25 @@ def _capability(node: Node) -> CapabilityResponse:
     }
     figures = {"at": done.ended_at.isoformat() if done.ended_at else "", **done.results} if done else {}
     free = ledger(node).free.document() if offer is not None else None
-    locked = Reservation.objects.filter(node=node, state=Reservation.State.COMMITTED).order_by("created_at")
+    locked = reservations_visible_to(reader).filter(node=node, state=Reservation.State.COMMITTED)
     return CapabilityResponse(
         registered=MachineCapability(resources=offer and offer.document(), benchmark=figures, **said),
         available=MachineCapability(resources=free, benchmark=figures, **said),
-        locked={row.allocation_id: amount_of(row).document() for row in locked},
+        locked={row.allocation_id: amount_of(row).document() for row in locked.order_by("created_at")},
     )
 
 
 @behavior("/dms/node/capability/get", request=OnNode, response=CapabilityResponse)
 def capability_get(call: Call, request: OnNode) -> CapabilityResponse:
     """Return what this machine offers, what of it is free, and what is committed."""
-    return _capability(call.node)
+    return _capability(call.invoker, call.node)
 
 
 @behavior("/dms/node/capability/set", request=CapabilitySetRequest, response=CapabilityResponse, changes=True)
 def capability_change(call: Call, request: CapabilitySetRequest) -> CapabilityResponse:
     """Set the hourly price and the location of this machine."""
     return _capability(
-        capability_set(call, price=request.price, location=request.location, name=request.name)
+        call.invoker, capability_set(call, price=request.price, location=request.location, name=request.name)
     )
 
 

@@ -1,4 +1,4 @@
-"""The lines of the access matrix (`test_access_matrix`): who may call each behavior, route and socket."""
+"""The lines of the access matrix: who may call each behavior, route and socket, by role and by share."""
 
 from __future__ import annotations
 
@@ -8,6 +8,17 @@ V, D, OP, A = LOGGED_IN, "sdoA", "oA", "A"
 TEAM_V, TEAM_D = "vdoA", "doA"
 # A token that is not valid is an error also where none is needed; and what is there for nobody without more.
 NO_BAD_TOKEN, NOBODY = "asvdoA", ""
+# For `SHARED`: the owner, and those with whom they share at a level or above, as a person or as a team.
+OWNER = "owner"
+TEAM_MANAGE = f"{OWNER} team-manage"
+TEAM_USE = f"{TEAM_MANAGE} team-use"
+TEAM_SEE = f"{TEAM_USE} team-see"
+MANAGE = f"{TEAM_MANAGE} manage"
+USE = f"{TEAM_USE} manage use"
+SEE = f"{TEAM_SEE} manage use see"
+RECIPIENT = "manage use see"
+# It has a name or an id, but none of a deployment, a volume or an image.
+UNRELATED = f"{SEE} ended stranger"
 
 
 def _lines(text: str) -> dict[str, str]:
@@ -180,6 +191,46 @@ SOCKETS = _lines("""
 V: ws/live/ ws/exec/<str:ticket>/ ws/port/<str:ticket>/
 TEAM_V: ws/logs/<path:allocation>/
 NOBODY: (other) ws/site/exec/<str:ticket>/ ws/site/port/
+""")
+# Who reaches another person's deployment, volume, image or address through a behavior or a route (`test_share_matrix`).
+SHARED = _lines(r"""
+SEE: (start) /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
+SEE: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats /dms/node/allocation/stats
+SEE: /dms/node/allocations/list /dms/node/container/list /dms/node/deployment/info /dms/node/deployment/list
+SEE: /dms/node/deployment/logs /dms/node/deployment/manifest /dms/node/deployment/status /dms/node/graph
+SEE: /dms/node/vm/list /dms/token/new account/tokens/ api/v1/allocations/ api/v1/allocations/(?P<pk>[/]+)/
+SEE: api/v1/allocations/(?P<pk>[/]+)/attempts/ api/v1/allocations/(?P<pk>[/]+)/logs/
+SEE: api/v1/allocations/(?P<pk>[/]+)/samples/ api/v1/bid-requests/ api/v1/bid-requests/(?P<pk>[/.]+)/ api/v1/bids/
+SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/
+SEE: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
+SEE: api/v1/events/export/ deployments/ deployments/<str:owner>/<str:name>/ deployments/<str:pk>/
+SEE: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
+USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
+USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
+USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/
+USE: api/v1/allocations/(?P<pk>[/]+)/files/content/ api/v1/allocations/(?P<pk>[/]+)/results/
+USE: deployments/<str:pk>/files/<str:allocation>/ deployments/<str:pk>/open/<str:allocation>/<int:port>/
+USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/
+MANAGE: /dms/node/allocation/inbox/start /dms/node/allocation/restart /dms/node/allocation/stop
+MANAGE: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/publish /dms/node/deployment/share
+MANAGE: /dms/node/deployment/shutdown /dms/node/deployment/start /dms/node/vm/stop
+MANAGE: POST:deployments/<str:pk>/allocation/ POST:deployments/<str:pk>/delete/
+MANAGE: POST:deployments/<str:pk>/publish/<str:allocation>/<int:port>/ POST:deployments/<str:pk>/shutdown/
+MANAGE: POST:deployments/<str:pk>/start/ deployments/<str:pk>/publish/<str:allocation>/<int:port>/
+TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/
+TEAM_SEE: api/v1/images/(?P<pk>[/.]+)/ api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/ images/ volumes/
+TEAM_SEE: volumes/<int:pk>/
+TEAM_USE: /dms/node/volume/files DELETE:api/v1/volumes/(?P<pk>[/.]+)/files/ POST:api/v1/volumes/(?P<pk>[/.]+)/files/
+TEAM_USE: POST:volumes/<int:pk>/files/ PUT:api/v1/volumes/(?P<pk>[/.]+)/files/ api/v1/volumes/(?P<pk>[/.]+)/files/
+TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
+TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
+TEAM_MANAGE: POST:volumes/<int:pk>/delete/
+OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
+OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/audit/ api/v1/reservations/ api/v1/secrets/
+OWNER: api/v1/secrets/(?P<pk>[/.]+)/ audit/ secrets/
+RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
+UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
+UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
 """)
 # What is sent with a POST where an empty form does not get as far as the question who may.
 BODIES: dict[str, dict[str, str]] = {

@@ -64,6 +64,8 @@ class Scene:
     bearers: dict[str, Client] = field(default_factory=dict)
     revoked: str = ""
     invitation: str = ""
+    # The keys of further rows, by the first part of their routes.
+    keys: dict[str, str] = field(default_factory=dict)
 
     def client(self, who: str, path: str) -> Client:
         """Return who comes as browser or, below /api/ and for the revoked token, with a token."""
@@ -178,7 +180,7 @@ def path_of(scene: Scene, route: str) -> str:
         "nodes": scene.node,
         "allocations": f"{scene.deployment.pk}_here.hello",
         "peers": "did:key:zNobody",
-    }
+    } | scene.keys
     kind = route.removeprefix("api/v1/").split("/")[0]
     route = "" if route == START else route
     route = route.replace("<str:owner>/<str:name>", f"alice/{scene.deployment.name}")
@@ -194,7 +196,7 @@ def path_of(scene: Scene, route: str) -> str:
 def _value(match: re.Match[str], key: str | None) -> str:
     name = match.group(1) or match.group(2)
     if match.group(0).startswith("<int:"):
-        return "1"
+        return key if name == "pk" and key and key.isdecimal() else "1"
     fixed = {
         "token_key": "abc",
         "allocation": "here.hello",

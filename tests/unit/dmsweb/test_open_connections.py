@@ -1,0 +1,272 @@
+"""The access matrix of open connections: every kind of long connection against every way in which a right ends."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from asgiref.sync import sync_to_async
+from channels.layers import get_channel_layer
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import WebAddress
+from deployments.open.visits import address_of, visit_ask, visit_enter
+from deployments.outside import OUTSIDE
+from deployments.remote.services.grants import ensemble_ungrant
+from dmsweb.accounts.models import ApiToken
+from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.token.services import token_create, token_revoke
+from dmsweb.api import uploads
+from dmsweb.proxy import front, gate, http
+from dmsweb.sockets import terminal, watch
+from dmsweb.sockets.urls import websocket_urlpatterns
+from node.actors.invocation import invoke
+from node.models import Peer
+from node.pages import live
+from node.peers import exclusions
+from tests.support.require import ROOT
+from tests.unit.dmsweb import test_streams_door as of_sites
+from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
+from tests.unit.dmsweb.sockets import PATIENCE_S
+from tests.unit.dmsweb.test_share_matrix import TEAM, Things
+from tests.unit.test_layout import ROOMS
+
+pytestmark = pytest.mark.django_db(transaction=True)
+# Each connection: its kind, and the route or module that serves it.
+SERVED_BY = {
+    "live page": "ws/live/",
+    "log socket": "ws/logs/<path:allocation>/",
+    "terminal": "ws/exec/<str:ticket>/",
+    "volume socket": "ws/exec/<str:ticket>/",
+    "forward": "ws/port/<str:ticket>/",
+    "followed log": "deployments/logs/views.py",
+    "long log": "deployments/logs/views.py",
+    "file": "deployments/browse/answers.py",
+    "volume file": "deployments/browse/answers.py",
+    "results": "deployments/files/views.py",
+    "upload": "dmsweb/api/uploads.py",
+    "service stream": "dmsweb/proxy/front.py",
+    "service socket": "dmsweb/proxy/front.py",
+}
+OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/"}
+ALL = set(SERVED_BY)
+BY_LOGIN = {"service stream", "service socket"}
+OF_THE_SHARE = ALL - {"live page", "upload"}
+TO_USE = OF_THE_SHARE - {"log socket", "followed log", "long log"}
+Way = tuple[Any, ...]
+
+
+class Site(Things):
+    """Charlie, whose team may use bob's deployment. They have a token, and a login for services in the browser."""
+
+    def __init__(self, people: Any) -> None:
+        super().__init__(people)
+        self.relate("team-use")
+        self.token = token_create(people.charlie, "connections")
+        self.browser = self.clients["charlie"][0]
+
+    def ways(self, by_login: bool = False) -> dict[str, Way]:
+        """Return the arguments of `Connection` for each kind."""
+        charlie, key = self.people.identity("charlie"), self.allocation.pk
+        own = {"authorization": f"Bearer {self.token}"}
+        if by_login:
+            own = {"cookie": "; ".join(f"{name}={one.value}" for name, one in self.browser.cookies.items())}
+
+        def ticket(path: str, **payload: Any) -> str:
+            asked = payload if "Name" in payload else {"EnsembleID": self.deployment.pk} | payload
+            return str(invoke(identity=charlie, path=f"/dms/node/{path}", payload=asked, source="rest").path)
+
+        api, volume = f"/api/v1/allocations/{key}", f"/api/v1/volumes/{self.scene.keys['volumes']}"
+        found = {
+            "live page": ("websocket", "/ws/live/", own),
+            "log socket": ("websocket", f"/ws/logs/{key}/", own),
+            "terminal": ("websocket", ticket("allocation/exec"), own),
+            "volume socket": ("websocket", ticket("volume/files", Name="marker", Files="read"), own),
+            "forward": ("websocket", ticket("deployment/open", Port=HTTP_PORT), own),
+            "followed log": ("http", f"{api}/logs/?follow=1", own),
+            "long log": ("http", f"{api}/logs/", own),
+            "file": ("http", f"{api}/files/content/?path=/a", own),
+            "volume file": ("http", f"{volume}/files/content/?path=/a", own),
+            "results": ("http", f"{api}/results/", own),
+            "upload": ("http", uploads.PATH, own | {"content-type": uploads.KIND.decode()}, "POST"),
+            "service stream": ("http", "/", self._visit(HTTP_PORT)),
+            "service socket": ("websocket", "/", self._visit(SOCKET_PORT)),
+        }
+        return {name: way for name, way in found.items() if name != "upload" or not by_login}
+
+    def _visit(self, port: int) -> Headers:
+        address, user = address_of(self.allocation, port), self.people.charlie
+        login = self.browser.session.session_key
+        ticket = visit_ask(
+            address=address, identity=user.identity, user=user.pk, login=login, now=timezone.now()
+        )
+        cookie = f"{gate.cookie_name(False)}={visit_enter(address.name, ticket)}"
+        return {"host": f"{address.name}.localhost", "cookie": cookie}
+
+    def publish(self, access: str) -> dict[str, Way]:
+        """Publish both ports, and return the ways of a visitor without a login."""
+        found = {}
+        for kind, port in (("http", HTTP_PORT), ("websocket", SOCKET_PORT)):
+            asked = {"EnsembleID": self.deployment.pk, "Port": port, "Access": access}
+            path = "/dms/node/deployment/publish"
+            said = invoke(
+                identity=self.people.identity("bob"), path=path, payload=asked, source="rest"
+            ).wire()
+            cookie = f"{gate.cookie_name(False)}={said['Path'].partition('=')[2]}"
+            found[kind] = (kind, "/", {"host": f"{said['WebName']}.localhost", "cookie": cookie})
+        return found
+
+
+@pytest.fixture(autouse=True)
+async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterator[None]:
+    """Play what lies behind the site, and announce changes in this loop."""
+    loop, layer = asyncio.get_running_loop(), get_channel_layer()
+
+    def announce(groups: tuple[str, ...]) -> None:
+        for group in groups:
+            asyncio.run_coroutine_threadsafe(
+                layer.group_send(group, {"type": "live.changed", "group": group}), loop
+            )
+
+    monkeypatch.setattr(live, "_publisher", lambda: SimpleNamespace(announce=announce))
+    monkeypatch.setattr(front, "GATE", gate.Gate())
+    monkeypatch.setattr(watch, "SHORT_S", 0.0)
+    monkeypatch.setattr(OUTSIDE, "probe", None, raising=False)
+    for name in ("logs", "terminals", "results"):
+        monkeypatch.setattr(OUTSIDE, name, Behind(tmp_path / "results.tar"))
+    async with serving() as ports:
+        monkeypatch.setattr(OUTSIDE, "connections", ports)
+        yield
+
+
+@pytest.fixture
+def often(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check at short intervals, for ends that nobody announces."""
+    for module in (watch, terminal):
+        monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, socket_recheck_s=0.1, exec_recheck_s=0.1))
+
+
+async def ended_by(ways: dict[str, Way], end: Callable[[], Any], expected: set[str]) -> set[str]:
+    """Open the connections and end a right. Return which connections have ended, once the expected ones have."""
+    opened = {}
+    try:
+        for name, way in ways.items():
+            opened[name] = Connection(*way)
+            await asyncio.wait([asyncio.create_task(opened[name].begun.wait())], timeout=PATIENCE_S)
+            assert opened[name].begun.is_set(), (name, opened[name].said)
+        assert await ended_within(opened, set(opened), 0.3) == set()
+        await sync_to_async(end)()
+        await ended_within(opened, expected, NUMBERS.exec_recheck_s - 1)
+        return await ended_within(opened, set(opened), 0.3)
+    finally:
+        await asyncio.gather(*(one.close() for one in opened.values()))
+
+
+async def ended_within(opened: dict[str, Connection], names: set[str], seconds: float) -> set[str]:
+    waiting = [asyncio.create_task(opened[name].ended.wait()) for name in names]
+    for task in (await asyncio.wait(waiting, timeout=seconds))[1]:
+        task.cancel()
+    return {name for name, one in opened.items() if one.ended.is_set()}
+
+
+ENDS: dict[str, tuple[Callable[[Site], Any], set[str]]] = {
+    "account disabled": (lambda site: user_switch(site.people.charlie, active=False), ALL),
+    "token revoked": (lambda site: token_revoke(site.people.charlie, site.token[:15]), ALL - BY_LOGIN),
+    "role lowered": (
+        lambda site: role_assign(site.people.charlie, "viewer"),
+        TO_USE - BY_LOGIN - {"forward"} | {"upload"},
+    ),
+    "share lowered": (lambda site: site.share(TEAM, "see"), TO_USE),
+    "share ended": (lambda site: site.share(TEAM), OF_THE_SHARE),
+    "team removed": (lambda site: site.ask("alice", "/dms/team/remove", Name=TEAM), OF_THE_SHARE),
+}
+
+
+@pytest.mark.parametrize("how", ENDS)
+async def test_the_end_of_a_right_ends_the_connections_that_rest_on_it(people: Any, how: str) -> None:
+    site = await sync_to_async(Site)(people)
+    end, expected = ENDS[how]
+    assert await ended_by(await sync_to_async(site.ways)(), lambda: end(site), expected) == expected
+
+
+async def test_a_logout_ends_every_connection_of_the_login(people: Any) -> None:
+    site = await sync_to_async(Site)(people)
+    ways = await sync_to_async(site.ways)(by_login=True)
+    assert await ended_by(ways, lambda: site.browser.post("/logout/"), set(ways)) == set(ways)
+
+
+async def test_the_end_of_a_share_with_a_person_ends_their_connections(people: Any) -> None:
+    site = await sync_to_async(Site)(people)
+    ways = {name: way for name, way in (await sync_to_async(site.ways)()).items() if "volume" not in name}
+    await sync_to_async(lambda: (site.share("charlie", "use"), site.share(TEAM)))()
+    expected = OF_THE_SHARE & ways.keys()
+    assert await ended_by(ways, lambda: site.share("charlie"), expected) == expected
+
+
+async def test_a_token_that_expires_ends_its_connections(people: Any, often: None) -> None:
+    site = await sync_to_async(Site)(people)
+    ways = await sync_to_async(site.ways)()
+    expected = ALL - BY_LOGIN
+    assert await ended_by(ways, lambda: ApiToken.objects.update(expiry=timezone.now()), expected) == expected
+
+
+@pytest.mark.parametrize("how", ["unpublished", "new link", "owner disabled", "link expired"])
+async def test_visitors_without_a_login_leave_with_the_publication(
+    people: Any, how: str, request: pytest.FixtureRequest
+) -> None:
+    if how == "link expired":
+        request.getfixturevalue("often")
+    site = await sync_to_async(Site)(people)
+    ways = await sync_to_async(site.publish)("link" if "link" in how else "everybody")
+    end = {
+        "unpublished": lambda: site.publish("login"),
+        "new link": lambda: site.publish("link"),
+        "owner disabled": lambda: user_switch(people.bob, active=False),
+        "link expired": lambda: WebAddress.objects.update(link_ends_at=timezone.now()),
+    }[how]
+    assert await ended_by(ways, end, set(ways)) == set(ways)
+    # The rest of a broken answer must not reach the next visitor.
+    assert not any(http.POOL._idle.values())
+
+
+@pytest.mark.parametrize("how", ["grant ended", "blocked"])
+async def test_another_site_loses_its_connections_with_its_right(people: Any, often: None, how: str) -> None:
+    site, row = await sync_to_async(of_sites.provided)(people)
+    shell = await sync_to_async(of_sites.ask)(site, row, "exec", Command=["sh"])
+    port = await sync_to_async(of_sites.ask)(site, row, "open", Port=HTTP_PORT)
+    ways = {
+        "terminal": ("websocket", shell["Path"], {}),
+        "port": ("websocket", port["Path"], {"authorization": f"Ticket {port['Ticket']}"}),
+    }
+
+    def end() -> None:
+        if how == "blocked":
+            Peer.objects.create(did=site.did, blocked_at=timezone.now())
+            exclusions.forget()
+        else:
+            ensemble_ungrant(site.did, row.deployment_id)
+
+    assert await ended_by(ways, end, set(ways)) == set(ways)
+
+
+async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
+    sockets = {str(one.pattern) for one in websocket_urlpatterns} - {""}
+    files = [path for room in ROOMS for path in (ROOT / room).rglob("*.py")]
+    sources = {str(path.relative_to(ROOT)): path.read_text(encoding="utf-8") for path in files}
+
+    def having(pattern: str) -> set[str]:
+        return {name for name, text in sources.items() if re.search(pattern, text)}
+
+    assert having(r"\b(StreamingHttpResponse|FileResponse)\b") == {"deployments/sharing/checks.py"}
+    streams = having(r"(?<!class )\bCheckedStream\(|async def __call__\(self, scope")
+    # These serve nobody for long: they limit the time of a body, or only pass a request on.
+    short = {"dmsweb/handler.py", "dmsweb/origins.py", "dmsweb/accounts/password/gate.py"}
+    short |= {f"dmsweb/api/{name}.py" for name in ("bandwidth", "envelopes", "limits", "request_head")}
+    assert sockets | streams - short == {*SERVED_BY.values(), *OF_SITES}

@@ -1,0 +1,197 @@
+"""The access matrix of shares: every behavior and route against a deployment, its volume, its image and its address.
+
+The owner tries everything. Whatever names one of these things, or shows it in its answer, needs a line in `SHARED`, and
+is then tried by a stranger, at each level of a share, after a share has ended, and with a disabled account.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+from django.test import Client
+from django.utils import timezone
+
+from capabilities.models import AuditEntry
+from deployments.models import Allocation
+from deployments.open.visits import address_of
+from deployments.outside import OUTSIDE
+from deployments.services.advance import deployment_advance
+from deployments.sharing.rules import PATHS, Level
+from dmsweb.accounts.models import User
+from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.token.services import token_create
+from node.actors import invocation
+from node.actors.registry import REGISTRY
+from node.models import Image
+from node.volume.services import volume_mounted
+from tests.unit.deployments import world
+from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
+from tests.unit.dmsweb.test_access_matrix import Scene, path_of, routes, undone
+
+pytestmark = [pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
+# The name of the deployment, and of its volume, its image, its address and a secret.
+NAME = "marker"
+TEAM = "lab/team"
+RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "disabled")
+# Members of requests that can name the things of the scene.
+NAMING = {"ID", "EnsembleID", "AllocName", "ExecutionID", "Deployment", "Name"}
+
+
+@dataclass(frozen=True)
+class Probe:
+    """A request. `names`: it names something of the scene; otherwise it may show it."""
+
+    method: str
+    path: str
+    body: dict[str, Any]
+    names: bool
+    json: bool = False
+
+
+class Things:
+    """Bob's deployment with all that belongs to it, and charlie, a deployer in bob's team."""
+
+    def __init__(self, people: Any) -> None:
+        self.people = people
+        self.ask("alice", "/dms/organisation/new", Name="lab")
+        self.ask("alice", "/dms/team/new", Name=TEAM)
+        for name in ("bob", "charlie"):
+            self.ask("alice", "/dms/organisation/member", Organisation="lab", User=name)
+            self.ask("alice", "/dms/team/member", Team=TEAM, User=name, Role="deployer")
+        bob, node = people.identity("bob"), people.node
+        one = world.allocation("service", volumes=[f"{NAME}:/data"])
+        self.deployment = world.submit(node, bob, world.ensemble({"hello": one}, metadata={"name": NAME}))
+        deployment_advance(self.deployment.pk)
+        Allocation.objects.update(status="running", execution_id="x-1", executor="vm")
+        self.allocation = Allocation.objects.get()
+        volume = volume_mounted(
+            node, owner=bob, folder="f", name=NAME, now=timezone.now(), allocation_id=self.allocation.pk
+        )
+        named = {"names": [f"{NAME}:latest"], "label": f"{NAME}:latest", "image_id": f"sha256:{1:064x}"}
+        image = Image.objects.create(
+            node=node, owner=bob, brought=True, pulled_for=self.deployment.pk, **named
+        )
+        keys = {
+            "volumes": str(volume.pk),
+            "images": str(image.pk),
+            "open": address_of(self.allocation, 1).name,
+        }
+        self.scene = Scene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
+        self.ask("bob", "/dms/node/deployment/secret/set", Name=NAME, Secret="value")
+        self.clients = {name: self._clients(getattr(people, name)) for name in ("bob", "charlie")}
+
+    def _clients(self, user: User) -> tuple[Client, Client]:
+        return self.people.client(user.username), Client(
+            headers={"authorization": f"Bearer {token_create(user, 'matrix')}"}
+        )
+
+    def ask(self, who: str, path: str, **payload: str) -> None:
+        invocation.invoke(identity=self.people.identity(who), path=path, payload=payload, source="rest")
+
+    def share(self, name: str, level: str = "") -> None:
+        more = {"Level": level} if level else {}
+        self.ask("bob", "/dms/node/deployment/share", ID=self.deployment.pk, With=name, **more)
+
+    def relate(self, relation: str) -> None:
+        """Make charlie what the relation says."""
+        if relation in ("ended", "disabled"):
+            for name in ("charlie", TEAM):
+                self.share(name, "manage")
+                if relation == "ended":
+                    self.share(name)
+            if relation == "disabled":
+                user_switch(User.objects.get(username="charlie"), active=False)
+        elif relation != "stranger":
+            self.share(TEAM if "-" in relation else "charlie", relation.removeprefix("team-"))
+
+    def reaches(self, who: str, probe: Probe) -> bool:
+        """Say whether the person gets through to what the probe names, or sees something of the scene."""
+        client = self.clients[who][probe.path.startswith("/api/")]
+        cookies, before = copy.deepcopy(client.cookies), AuditEntry.objects.count()
+        with undone():
+            kind = {"content_type": "application/json"} if probe.json else {}
+            answer = getattr(client, probe.method.lower())(probe.path, probe.body, **kind)
+            told = AuditEntry.objects.order_by("pk")[before:]
+            refused = any(entry.reason.startswith(("not_authorized", "not_found")) for entry in told)
+        client.cookies = cookies
+        if not probe.names:
+            return NAME.encode() in answer.content or self.deployment.pk[:8].encode() in answer.content
+        to_login = answer.get("Location", "").startswith("/login/")
+        return not (refused or to_login or answer.status_code in (401, 403, 404))
+
+
+def behavior_probes(things: Things) -> dict[str, Probe]:
+    """Return a request for each behavior that a deployer may invoke, made from the members that it declares."""
+    key, allocation = things.deployment.pk, things.allocation.pk
+    values = {
+        "ID": key,
+        "EnsembleID": key,
+        "Deployment": key,
+        "AllocName": allocation,
+        "ExecutionID": allocation,
+    }
+    values |= {"Name": NAME, "Owner": "bob"}
+    required = {"Epoch": 0, "Port": 1, "Files": "look"}
+    found = {}
+    for entry in REGISTRY:
+        if "d" in BEHAVIORS.get(entry.path, ""):
+            members = {field.alias or name: field for name, field in entry.request.model_fields.items()}
+            body = {name: value for name, value in values.items() if name in members}
+            body |= {
+                name: required[name] for name in required.keys() & members if members[name].is_required()
+            }
+            found[entry.path] = Probe(
+                "POST", f"/api/v1{entry.path}", body, bool(NAMING & body.keys()), json=True
+            )
+    return found
+
+
+def route_probes(things: Things) -> dict[str, Probe]:
+    """Return a request for each route that a deployer may use, or that names the deployment."""
+    found = {}
+    for key, (method, _) in routes().items():
+        route = key.removeprefix(f"{method}:")
+        kind = route.removeprefix("api/v1/").split("/")[0]
+        names = "<" in route and kind in ("deployments", "allocations", *things.scene.keys)
+        if names or (
+            method == "GET" and "d" in ROUTES[key] and not route.startswith(("account/2fa", "api/schema"))
+        ):
+            path = path_of(things.scene, route).replace("/alice/", "/bob/")
+            found[key] = Probe(method, path, BODIES.get(key, {}) | {"with": "alice"}, names)
+    return found
+
+
+@pytest.fixture
+def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
+    for name in ("probe", "logs", "terminals"):
+        monkeypatch.setattr(OUTSIDE, name, None, raising=False)
+    return Things(people)
+
+
+@pytest.mark.parametrize("probes_of", [behavior_probes, route_probes])
+def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Callable[..., Any]) -> None:
+    every: dict[str, Probe] = probes_of(things)
+    found = {key: {"owner"} if things.reaches("bob", probe) else set() for key, probe in every.items()}
+    probes = {key: probe for key, probe in every.items() if probe.names or found[key]}
+    for relation in RELATIONS:
+        with undone():
+            things.relate(relation)
+            for key, probe in probes.items():
+                if things.reaches("charlie", probe):
+                    found[key].add(str(relation))
+    wrong = {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
+    assert wrong == {}, "say in SHARED who may"
+
+
+def test_lines_and_levels_name_only_what_exists() -> None:
+    assert SHARED.keys() - BEHAVIORS.keys() - ROUTES.keys() == set()
+    assert PATHS[Level.MANAGE] - SHARED.keys() == set()
+
+
+def test_a_new_behavior_joins_no_level() -> None:
+    below = [f"{path}/new" for path in PATHS[Level.MANAGE]]
+    assert [path for path in ("/dms/node/new", *below) for level in Level if level.covers(path)] == []
