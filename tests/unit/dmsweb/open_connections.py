@@ -1,4 +1,4 @@
-"""Every kind of long connection, opened on the ASGI application of this process. What lies behind the site is played."""
+"""Every kind of long connection, on the ASGI application of this process. What lies behind the site is played."""
 
 from __future__ import annotations
 

@@ -135,12 +135,14 @@ def behavior_probes(things: Things) -> dict[str, Probe]:
         "ExecutionID": allocation,
     }
     values |= {"Name": NAME, "Owner": "bob"}
-    required = {"Epoch": 0, "Port": 1, "Files": "look"}
+    required = {"Epoch": 0, "Port": 1, "Files": "look", "To": "bob"}
     found = {}
     for entry in REGISTRY:
         if "d" in BEHAVIORS.get(entry.path, ""):
             members = {field.alias or name: field for name, field in entry.request.model_fields.items()}
             body = {name: value for name, value in values.items() if name in members}
+            if "ID" in members and "/volume/" in entry.path:
+                body["ID"] = int(things.scene.keys["volumes"])
             body |= {
                 name: required[name] for name in required.keys() & members if members[name].is_required()
             }
@@ -161,7 +163,7 @@ def route_probes(things: Things) -> dict[str, Probe]:
             method == "GET" and "d" in ROUTES[key] and not route.startswith(("account/2fa", "api/schema"))
         ):
             path = path_of(things.scene, route).replace("/alice/", "/bob/")
-            found[key] = Probe(method, path, BODIES.get(key, {}) | {"with": "alice"}, names)
+            found[key] = Probe(method, path, BODIES.get(key, {}) | {"with": "alice", "to": "bob"}, names)
     return found
 
 
