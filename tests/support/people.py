@@ -25,9 +25,9 @@ class Person:
 
     @classmethod
     def added(cls, site: BedSite, name: str, folder: Path) -> Person:
-        """Make the account."""
-        site.cli("user", "add", name)
-        return cls(site, name, folder, site.json("user", "token", name)["token"])
+        """Make the account by behaviors: `./dms user add` would migrate the database of an earlier release."""
+        site.ask("/dms/user/add", Name=name, Role="deployer")
+        return cls(site, name, folder, site.ask("/dms/token/new", User=name, Name="test")["Token"])
 
     def cli(self, *args: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run `./dms ARGS` as this person."""
@@ -44,8 +44,8 @@ class Person:
         return {row["name"]: row for row in self.get("/volumes/").json()["items"]}
 
     def ensemble(self, volume: str, on: BedSite | None = None) -> str:
-        """Write an ensemble whose task prints the notes in a volume, and adds the person's name to them."""
-        task = {
+        """Write an ensemble whose task adds the person's name to the notes in a volume, and prints them."""
+        task: dict[str, Any] = {
             "type": "task",
             "executor": "docker",
             "resources": {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "100MiB"}},

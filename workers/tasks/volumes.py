@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import time
+
 from celery import shared_task
 from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Share
+from deployments.remote.volume.messages import LIST
 from deployments.remote.volume.services import COMPARE
 from deployments.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
+from node.peers.selectors.agreements import allowed_at, may_ask
 from node.volume.people import PEOPLE_SINCE
 from workers.remote.volumes import compare_with, deleted_there, to_delete
 from workers.tasks.execute import alone
@@ -39,7 +43,11 @@ def search() -> None:
 
 
 def _with(peers: QuerySet[Peer]) -> None:
-    each([peer for peer in peers.filter(blocked_at=None) if peer.reaches(PEOPLE_SINCE)], _compare)
+    able = [peer for peer in peers.filter(blocked_at=None) if peer.reaches(PEOPLE_SINCE)]
+    if able and not may_ask(LIST, time.time_ns()):
+        allowed = allowed_at(LIST, time.time_ns())
+        able = [peer for peer in able if peer.did in allowed]
+    each(able, _compare)
 
 
 def _compare(peer: Peer) -> None:

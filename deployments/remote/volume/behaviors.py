@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from capabilities.rules.refusal import not_found
+from deployments.browse.rules import path_checked
+from deployments.outside import Command
 from deployments.remote.messages import Done
 from deployments.remote.volume import messages
 from deployments.remote.volume.selectors import stored_for
@@ -45,7 +47,9 @@ def stored_delete(call: Call, request: messages.StoredName) -> Done:
 @behavior(messages.FILES, request=messages.StoredFilesRequest, response=VolumeFilesResponse, changes=True)
 def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume of the calling site. The answer is a ticket for a WebSocket of this site."""
-    return files_ticket(call, _found(call, request), request.run(), "/ws/site/exec/")
+    path, *numbers = request.command
+    command = Command(files=request.files, argv=(path_checked(path), *numbers))
+    return files_ticket(call, _found(call, request), command, "/ws/site/exec/")
 
 
 def _found(call: Call, request: messages.StoredName) -> Volume:

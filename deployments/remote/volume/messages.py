@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Annotated, Final
 
 from pydantic import ConfigDict, Field
 
-from deployments.browse.rules import FileWork
-from deployments.exec.behaviors import ExecOptions
+from deployments.browse.rules import PATH_MAX, FileWork
 from node.actors.rules.message import Message
 
 LIST: Final = "/dms/deployment/volume/list"
@@ -52,7 +51,13 @@ class StoredList(Message):
     next: int = Field(0, alias="Next", ge=0, lt=2**63, description="Where the list goes on; 0: it ends here.")
 
 
-class StoredFilesRequest(StoredName, ExecOptions):
-    """Work on the files of a volume; `Command` has the path."""
+class StoredFilesRequest(StoredName):
+    """Work on the files of a volume."""
 
     files: FileWork = Field(alias="Files")
+    command: list[Annotated[str, Field(max_length=PATH_MAX)]] = Field(
+        alias="Command",
+        min_length=1,
+        max_length=8,
+        description="The path, and the numbers that the work takes.",
+    )

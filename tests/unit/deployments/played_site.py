@@ -47,6 +47,7 @@ class Provider:
     told: list[str] = field(default_factory=list)
     odd: dict[str, Any] = field(default_factory=dict)
     last: str = ""  # with its answer to this it is gone
+    started_at: str = field(default_factory=lambda: timezone.now().isoformat())
     committed: dict[str, Any] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -99,6 +100,7 @@ class Provider:
     def report(self, key: str, epoch: int, **more: Any) -> dict[str, Any]:
         rows = [
             {"node": "m" if name == "two" else "n", "name": name, "status": status, "attempt": 1}
+            | ({"started_at": self.started_at} if status == "running" else {})
             for name, status in self.states.items()
         ]
         return {

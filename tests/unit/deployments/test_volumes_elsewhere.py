@@ -1,0 +1,158 @@
+"""The orchestrator names, remembers and follows the volumes of its people at a provider."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+from hypothesis import given
+from hypothesis import strategies as st
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.names import VOLUME as VOLUME_NAME
+from deployments.models import Deployment, Share
+from deployments.nodes.services.redeploy import shares_watch
+from deployments.remote.volume.messages import StoredVolume
+from deployments.remote.volume.selectors import demand_stored
+from deployments.remote.volume.services import volume_assign, volumes_compare
+from deployments.services.advance import deployment_advance
+from deployments.volume.removal import volume_delete
+from node.models import Peer, Volume
+from node.peers.rules.delivery import Unreachable
+from node.volume.people import folder_name, name_parts, name_with_key, person_key
+from node.volume.services import volume_mounted
+from tests.unit.deployments import world
+from tests.unit.deployments.played_site import Provider, again, bids_in, running, submitted, take_work
+from tests.unit.node.doorway import House
+
+across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+
+
+def mounting(src: str = "data") -> dict[str, Any]:
+    volume = {"type": "local", "src": src, "mount_destination": "/data"}
+    return {"allocations": {"one": world.allocation("service", volume=[volume])}}
+
+
+def sent(there: Provider) -> str:
+    return str(there.committed["Ensemble"]["V1"]["allocations"]["one"]["volume"][0]["src"])
+
+
+@pytest.fixture
+def stored(here: House, there: Provider) -> str:
+    """The name of the root's volume `data` at the provider, which runs this release."""
+    Peer.objects.update(version="0.3.0")
+    return name_with_key("data", person_key(here.root.did, there.other.did))
+
+
+@given(st.from_regex(VOLUME_NAME, fullmatch=True), st.from_regex(VOLUME_NAME, fullmatch=True))
+def test_names_with_a_key_are_valid_and_stay_apart(one: str, other: str) -> None:
+    key = person_key("did:key:ann", "did:key:site")
+    assert VOLUME_NAME.fullmatch(name_with_key(one.ljust(128, "x"), key))
+    assert name_parts(name_with_key(one, key))[1] == key
+    assert (name_with_key(one, key) == name_with_key(other, key)) is (one == other)
+
+
+@across
+def test_an_earlier_release_gets_the_key_in_the_name_alone(here: House, there: Provider, stored: str) -> None:
+    Peer.objects.update(version="0.2.0")
+    running(here, there, **mounting())
+    assert sent(there) == stored and not {"Person", "Volumes"} & there.committed.keys()
+
+
+@across
+def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
+    here: House, there: Provider, stored: str
+) -> None:
+    running(here, there, **mounting(f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/data"))
+    assert sent(there) == stored
+
+
+@across
+def test_the_next_commit_names_the_volume_that_must_exist(here: House, there: Provider, stored: str) -> None:
+    running(here, there, **mounting())
+    assert there.committed["Volumes"] == {}
+    take_work(here)
+    running(here, there, **mounting(), metadata={"name": "next"})
+    assert there.committed["Volumes"] == {there.peer_id: [stored]}
+
+
+@across
+def test_a_volume_in_use_there_is_not_deleted(here: House, there: Provider, stored: str) -> None:
+    running(here, there, **mounting())
+    with pytest.raises(Refusal, match="is mounted by"):
+        volume_delete(Volume.objects.get())
+
+
+@across
+def test_a_silent_provider_holds_what_has_its_volume_there(here: House, there: Provider, stored: str) -> None:
+    running(here, there, **mounting())
+    take_work(here)
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 99
+    refused = submitted(here, **mounting(), metadata={"name": "refused"})
+    bids_in(refused)
+    assert again(refused).status == "Failed" and "its volumes are on the node" in refused.reason
+    tree = mounting() | {"nodes": {"n": {"allocations": ["one"]}}}
+    waiting = world.submit(here.node, here.root, tree, name="waiting", queue=True)
+    deployment_advance(waiting.pk)
+    bids_in(waiting)
+    assert again(waiting).queued_at is not None and not waiting.allocations.exists()
+
+
+@across
+def test_redeploy_leaves_a_lost_provider_and_says_so(here: House, there: Provider, stored: str) -> None:
+    deployment = running(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
+    take_work(here)
+    Share.objects.update(heard_at=timezone.now() - timedelta(seconds=NUMBERS.share_lost_s + 1))
+    shares_watch(timezone.now())
+    deployment_advance(deployment.pk)
+    if not deployment.allocations.exists():
+        bids_in(deployment)
+    assert deployment.allocations.get().node == here.node
+    assert deployment.events.filter(text__startswith="the volume data stays behind on").count() == 1
+
+
+@across
+def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
+    here: House, there: Provider, stored: str
+) -> None:
+    running(here, there, **mounting("other"))
+    listed = [StoredVolume(peer=there.peer_id, name=name, used_bytes=7) for name in (stored, "before")]
+    volumes_compare(there.other.did, listed, timezone.now(), whole=True)
+    found = {row.name: (row.owner, row.used_bytes, bool(row.missing_at)) for row in Volume.objects.all()}
+    assert found == {"data": (here.root, 7, False), "before": (None, 7, False), "other": (here.root, 0, True)}
+    told = submitted(here, **mounting("before"), metadata={"name": "next"}).events.get(data__has_key="volume")
+    assert "an administrator can give it to you" in told.text
+
+
+@across
+def test_a_list_from_before_the_start_makes_nothing_missing(
+    here: House, there: Provider, stored: str
+) -> None:
+    asked_at = timezone.now()
+    running(here, there, **mounting())
+    volumes_compare(there.other.did, [], asked_at, whole=True)
+    assert Volume.objects.get().missing_at is None
+
+
+@across
+def test_an_assigned_volume_keeps_its_name_there(here: House, there: Provider, stored: str) -> None:
+    node = running(here, there, **mounting()).allocations.get().node
+    with pytest.raises(Refusal, match="has another volume called data"):
+        volume_assign(node, "data", here.root, "data")
+    with pytest.raises(Refusal, match="mounts the volume"):
+        volume_assign(node, stored, here.person, "data")
+    volume_assign(node, "data", here.root, "older")
+    running(here, there, **mounting("older"), metadata={"name": "next"})
+    assert sent(there) == "data" and Deployment.objects.count() == 2
+
+
+@pytest.mark.django_db
+def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
+    node, site, other = world.make_node(), world.make_owner("site"), world.make_owner("other")
+    volume_mounted(node, owner=site, folder=folder_name(site.did), name="data", now=timezone.now())
+    demand_stored(site, {node.peer_id: ["data"]})
+    with pytest.raises(Refusal, match="volume delete data"):
+        demand_stored(other, {node.peer_id: ["data"]})
