@@ -64,9 +64,9 @@ def question_of(owner: Identity, node: Node, ensemble: str | Mapping[str, Any] |
 
 
 def _question(
-    limit: Money, owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given
+    limit: Money, owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given, name: str = ""
 ) -> Question:
-    made = plan(owner=owner, node=node, ensemble=ensemble, usage=usage_of(node))
+    made = plan(owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), name=name)
     why = ""
     if made.price.above(limit):
         why = f"it costs {made.price.words}; your limit is {limit.words} an hour"
@@ -94,7 +94,9 @@ def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed:
     limit = None if agreed else limit_of(starter)
     if limit is None:
         return
-    why = _question(limit, deployment.owner, deployment.orchestrator, deployment.ensemble).why
+    why = _question(
+        limit, deployment.owner, deployment.orchestrator, deployment.ensemble, deployment.name
+    ).why
     if not why and (last := total_of(deployment)).above(limit):
         why = f"it cost {last.words} the last time; your limit is {limit.words} an hour"
     if why:

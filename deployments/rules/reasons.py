@@ -10,6 +10,8 @@ Line = dict[str, str]
 MEMBERS = ("subject", "peer", "check", "message", "path", "needed", "available", "hint", "passing")
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
 PASSING = "yes"
+# The check of a line that is no obstacle on its node: it says why no other node takes over.
+VOLUME_HERE = "volume.here"
 
 
 def line(reason: Reason, *, subject: str = "", peer: str = "") -> Line:
@@ -39,7 +41,7 @@ def sentence(reason: Mapping[str, str]) -> str:
     needed, available = reason.get("needed", ""), reason.get("available", "")
     if needed and available and not (needed in text and available in text):
         text += f" ({needed} wanted, {available} available)"
-    if reason.get("check") == "volume" and not needed and reason.get("hint"):
+    if reason.get("check") in ("volume", VOLUME_HERE) and not needed and reason.get("hint"):
         text += f" ({reason['hint']})"  # its owner has to choose
     return text
 

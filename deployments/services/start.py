@@ -25,6 +25,7 @@ from deployments.services.submit import deadline_seconds, refuse_unready
 from deployments.services.timeline import START, announce, move, record
 from deployments.services.unconfirmed_ends import unreached
 from deployments.volume.services import refuse_second_writer
+from deployments.volume.told import volumes_told
 from node.wake import wake
 
 Status = Allocation.Status
@@ -54,6 +55,9 @@ def deployment_start(
         starting = _starting(rows, chosen)
         _reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)), now)
         record(deployment, START, f"{name} started it again", actor=actor)
+        for told in volumes_told(owner, ensemble, deployment.name):
+            if not told.exists:
+                record(deployment, "notice", told.sentence)
         allocations_again(
             deployment, [row for row in starting if not row.node.site], f"started by {name}", now
         )

@@ -7,6 +7,7 @@ counts those that it bids for, so all of them fit on it together.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from capabilities.models import Identity
@@ -20,7 +21,7 @@ from deployments.ensemble.members.surroundings import architecture_of
 from deployments.ensemble.model import Ensemble
 from deployments.queue.rules.demand import Demand
 from deployments.rules.confinement import lacking
-from deployments.rules.reasons import PASSING, Line, line
+from deployments.rules.reasons import PASSING, VOLUME_HERE, Line, line
 from deployments.rules.runtime import lasts_s
 from node.allowance.services import allowed_to, way_to
 from node.capability.rules.location import continent_of
@@ -95,7 +96,7 @@ def _offers(
             and asked.peer == node.peer_id
             and {one.check for one in reasons} - {"executor"}
         ):
-            reasons += (asked.volume_reason,)  # it says why no other node takes over
+            reasons += (replace(asked.volume_reason, check=VOLUME_HERE),)
         found[asked.name] = [line(item, subject=asked.name, peer=node.name) for item in reasons]
         if not reasons:
             fitting.take(asked.parts, asked.static_ports, asked.dynamic_ports)

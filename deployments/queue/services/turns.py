@@ -16,6 +16,7 @@ from deployments.models import Deployment
 from deployments.queue.rules.backfill import Outlook, Waiting, look
 from deployments.queue.rules.demand import Demand, FreeCapacity, impossible
 from deployments.queue.services.endings import endings
+from deployments.rules.reasons import VOLUME_HERE
 from node.machine.rules.resources import Resources
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead, free_now
 from node.models import Node
@@ -69,7 +70,11 @@ class Turns:
             barred = {
                 number for number, node in enumerate(open_nodes) if not demand.executors <= executors_of(node)
             }
-            refusing = {reason["peer"] for reason in row.reasons if not reason["check"].startswith(SHORTAGES)}
+            refusing = {
+                reason["peer"]
+                for reason in row.reasons
+                if not reason["check"].startswith((*SHORTAGES, VOLUME_HERE))
+            }
             held = {number for number, node in enumerate(open_nodes) if node.name in refusing}
             waited_s = (now - (row.queued_at or now)).total_seconds()
             queue.append(Waiting(row.pk, demand, waited_s, frozenset(small | barred), frozenset(held)))

@@ -16,7 +16,9 @@ from deployments.models import Deployment
 from deployments.nodes.services.loss import node_beat
 from deployments.placement.plan import plan
 from deployments.rules import states
+from deployments.rules.reasons import VOLUME_HERE
 from deployments.services.advance import deployment_advance
+from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.volume.removal import volume_delete
 from deployments.volume.told import volumes_told
@@ -113,7 +115,35 @@ def test_a_full_host_node_says_why_no_other_node_takes_over(three: tuple[Node, N
     data_at(three[0], owner)
     drain(three[0])
     reasons = plan(owner=owner, node=three[0], ensemble=database()).reasons
-    assert "volume" in {one["check"] for one in reasons if one["peer"] == three[0].name}
+    assert VOLUME_HERE in {one["check"] for one in reasons if one["peer"] == three[0].name}
+
+
+def test_the_queue_keeps_room_for_it_on_the_node_of_its_volume_alone(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+
+    def small(node: Node) -> Deployment:
+        tree = world.ensemble({"one": world.allocation("service")})
+        tree["nodes"]["here"]["peer"] = node.peer_id
+        return deployed(three[0], owner, tree)
+
+    small(three[0])
+    large = database()
+    large["allocations"]["db"]["resources"]["cpu"]["cores"] = 2
+    assert deployed(three[0], owner, large, queue=True).queued_at is not None
+    Deployment.objects.exclude(queued_at=None).update(queued_at=timezone.now() - timedelta(days=1))
+    assert [small(node).allocations.exists() for node in three] == [False, True, True]
+
+
+def test_a_start_after_the_deletion_of_its_volume_says_that_it_is_new(three: tuple[Node, Node, Node]) -> None:
+    owner = world.make_owner()
+    data_at(three[0], owner)
+    deployment = deployed(three[0], owner, database())
+    world.ended(deployment.allocations.get(), "start_failed")
+    deployment_advance(deployment.pk)
+    volume_delete(Volume.objects.get())
+    deployment_start(deployment.pk, actor=owner.did, name=owner.name, now=timezone.now())
+    assert notices(deployment) == ["volume data exists already", "volume data is new"]
 
 
 def test_on_the_node_that_peer_names_the_volume_is_said_to_be_new(three: tuple[Node, Node, Node]) -> None:
