@@ -115,6 +115,12 @@ def revoked_words(did: str, capability: str) -> str:
     return ""
 
 
+def disabled_account(did: str) -> str:
+    """Return the name of the account that has this DID, if that account is disabled; else an empty text."""
+    rows = Identity.objects.filter(did=did, user__is_active=False)
+    return rows.values_list("user__username", flat=True).first() or ""
+
+
 def tokens_visible_to(identity: Identity, root: bool) -> QuerySet[Token]:
     """Return the tokens that `identity` may see: all for a root, else those that it received or issued."""
     rows = Token.objects.select_related("owner")

@@ -38,11 +38,12 @@ from node.models import (
     PortReservation,
     Reservation,
     SeenNonce,
+    ShownToken,
     UsageSample,
     Volume,
 )
 from node.pages.panel import in_panel
-from node.pages.requests import invoke
+from node.pages.requests import done_told, invoke
 from node.pages.rules.states import state_of
 
 DELETE_VOLUME = "/dms/node/volume/delete"
@@ -56,8 +57,7 @@ def state_mark(name: str) -> SafeString:
 def invoke_told(request: HttpRequest, behavior: str, asked: dict[str, Any], what: str, done: str) -> None:
     """Invoke a behavior for one chosen row, and show the result."""
     try:
-        invoke(request, behavior, asked)
-        messages.success(request, f"{what} {done}")
+        done_told(request, f"{what} {done}", invoke(request, behavior, asked))
     except Refusal as refusal:
         messages.error(request, f"{what}: {refusal.told}")
 
@@ -290,6 +290,14 @@ class PeerEventAdmin(ReadOnlyAdmin):
     list_display = ["at", "peer", "kind", "rtt_ms", "text"]
     list_filter = ["kind"]
     list_select_related = ["peer"]
+
+
+@admin.register(ShownToken)
+class ShownTokenAdmin(ReadOnlyAdmin):
+    """Delegations of others that came with messages."""
+
+    list_display = ["subject", "expires_at"]
+    search_fields = ["subject"]
 
 
 @admin.register(Outgoing)

@@ -86,6 +86,12 @@ RULES: list[Rule] = [
         most=NUMBERS.peer_events_max,
     ),
     Aged(
+        model="node.ShownToken",
+        why=f"{NUMBERS.shown_tokens_max} at most for each sender; deleted after the token has expired",
+        moment="expires_at",
+        kept_s=NUMBERS.expired_kept_s,
+    ),
+    Aged(
         model="node.Outgoing",
         why="deleted when it has arrived; one that could not be delivered waits for somebody to look at it",
         moment="expires_at",

@@ -207,6 +207,14 @@ def anchors_add(
     return fresh
 
 
+def anchor_named(name: str, kind: str, key: str) -> Token:
+    """Return the token of the require or provide anchor with this key, also of an expired one. Raises Refusal."""
+    row = Anchor.objects.filter(context=name_of(name), kind=kind, key=key).first()
+    if row is None:
+        raise not_found(f"{kind} anchor", key)
+    return Token.parse(row.token)
+
+
 def anchors_remove(
     name: str,
     *,

@@ -65,6 +65,8 @@ class NetworkNumbers:
     # Stored revocations from other sites: for each known issuer, and from each site for all unknown issuers.
     revocations_of_issuer_max: int = 10_000
     revocations_of_others_max: int = 2_000
+    # Delegations of others that came with messages, which checks count: for each sender.
+    shown_tokens_max: int = 32
 
     # Scores of peers, with the original's thresholds. node/network/scores.py has the value of each kind of behavior.
     score_gossip: float = -500.0

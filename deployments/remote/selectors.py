@@ -6,18 +6,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from django.db.models import OuterRef, Q, Subquery, TextField
-from django.db.models.functions import Cast
-
-from capabilities.anchor.rules.context import Decision
 from capabilities.audit.selectors import names_of
-from capabilities.models import AuditEntry, Identity, Token
-from capabilities.selectors import rows_of, site_context
-from capabilities.services import authorize, end_of, is_root
-from capabilities.token.rules.token_format import key_parts, mirrored
-from deployments.models import Allocation, Deployment
+from capabilities.models import Identity
+from capabilities.rules.times import moment_of
+from capabilities.selectors import rows_of
+from capabilities.services import end_of, is_root
+from deployments.models import Allocation
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
+from node.cap import door
 from node.peers.selectors.names import SiteNames
 
 # The behavior that the owner must be allowed to call: people deploy, and other sites commit.
@@ -75,55 +72,16 @@ def _rights(listed: Iterable[Job]) -> None:
         if (owner.pk, path) not in known:
             known[owner.pk, path] = _right(owner, path)
         job.allowed, job.by, job.until = known[owner.pk, path]
-    _brought([job for job in listed if not job.allowed])
-
-
-def _brought(listed: list[Job]) -> None:
-    """Allow the jobs whose first message brought a chain of tokens that other people issued and that is still valid."""
-    chains = _chains({job.first.deployment_id for job in listed})
-    parts = {key: key_parts(key) for chain in chains.values() for key in chain}
-    given = Token.objects.filter(nonce__in={nonce for *_, nonce in parts.values()})
-    # This site would have found its own tokens if they were still valid.
-    gone = set(given.values_list("issuer", "subject", "nonce"))
-    revoked = site_context().anchors.revoked if chains else {}
-    names = names_of(parts[chain[-1]][0] for chain in chains.values())
-    for job in listed:
-        chain = chains.get(job.first.deployment_id, [])
-        if chain and not any(
-            key in revoked or mirrored(key) in revoked or parts[key] in gone for key in chain
-        ):
-            root = parts[chain[-1]][0]
-            job.allowed = True
-            job.by = f"a token from {names.get(root, end_of(root))}, which came with the request"
-
-
-def _chains(deployments: Iterable[str]) -> dict[str, list[str]]:
-    """Return the keys of the tokens that came with the first message about each deployment, if there were any."""
-    entry = (
-        AuditEntry.objects.filter(
-            actor=OuterRef("owner__did"),
-            path__in=(NEW, COMMIT),
-            outcome=AuditEntry.Outcome.ALLOWED,
-            at__gte=OuterRef("created_at"),
-        )
-        .annotate(asked=Cast("request", TextField()), done=Cast("changes", TextField()))
-        .filter(Q(asked__contains=OuterRef("pk")) | Q(done__contains=OuterRef("pk")))
-        .order_by("id")
-    )
-    rows = Deployment.objects.filter(pk__in=deployments).annotate(
-        chain=Subquery(entry.values("token_chain")[:1])
-    )
-    return {pk: chain for pk, chain in rows.values_list("pk", "chain") if chain}
 
 
 def _right(owner: Identity, path: str) -> tuple[bool, str, datetime | None]:
     if is_root(owner):
         return True, "a root of this node", None
-    decision: Decision = authorize(owner, path)
-    if not decision.allowed:
+    answer = door.decided(owner.did, path, door.sent_by(owner.did))
+    if not answer.allowed:
         return False, "no valid token", None
-    token = decision.token
-    if token is None:
-        return True, decision.why, None
-    row = rows_of(token.key).first()
-    return True, f"token {row.pk}" if row else decision.why, row.expires_at if row else None
+    if row := rows_of(answer.chain[0].key).first():
+        return True, f"token {row.pk}", row.expires_at
+    root = answer.chain[-1].issuer
+    name = names_of([root]).get(root, end_of(root))
+    return True, f"a token from {name}, which came with the request", moment_of(answer.chain[0].expires_ns)

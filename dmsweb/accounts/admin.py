@@ -9,7 +9,7 @@ from allauth.account.models import EmailAddress
 from allauth.mfa.models import Authenticator
 from allauth.socialaccount.models import SocialAccount, SocialApp, SocialToken
 from allauth.usersessions.models import UserSession
-from django.contrib import admin, messages
+from django.contrib import admin
 from django.contrib.auth.models import Group
 from django.db.models import QuerySet
 from django.http import HttpRequest
@@ -26,7 +26,7 @@ from capabilities.people.models import (
 )
 from capabilities.people.rules import description_of
 from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
-from dmsweb.accounts.token.services import token_revoke
+from node.admin import invoke_told
 
 admin.site.site_header = "dmsweb"
 admin.site.site_title = "dmsweb"
@@ -157,8 +157,8 @@ class ApiTokenAdmin(ReadOnlyAdmin):
     def revoke(self, request: HttpRequest, rows: QuerySet[Any]) -> None:
         """End the chosen tokens."""
         for token in rows.filter(revoked_at=None).select_related("user"):
-            token_revoke(token.user, token.token_key)
-            messages.success(request, f"{token} is revoked")
+            asked = {"Key": token.token_key, "User": token.user.get_username()}
+            invoke_told(request, "/dms/token/revoke", asked, str(token), "is revoked")
 
 
 @admin.register(Role)

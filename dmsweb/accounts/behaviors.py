@@ -16,6 +16,7 @@ from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_get
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.cap.ways import ways_left
 
 
 def _role(role: Role) -> messages.RoleEntry:
@@ -72,13 +73,18 @@ def user_add(call: Call, request: messages.UserAddRequest) -> messages.AccountEn
     return _account(services.user_create(request.name, role=request.role, by=call.invoker))
 
 
-@behavior("/dms/user/role", request=messages.UserRoleRequest, response=messages.AccountEntry, changes=True)
-def user_role(call: Call, request: messages.UserRoleRequest) -> messages.AccountEntry:
+@behavior(
+    "/dms/user/role", request=messages.UserRoleRequest, response=messages.UserRoleResponse, changes=True
+)
+def user_role(call: Call, request: messages.UserRoleRequest) -> messages.UserRoleResponse:
     """Give an account another role, which applies at once. Without a role, return the present one."""
     user = services.user_get(request.name)
+    before, ways = roles.role_of(user.identity), []
     if request.role:
-        roles.role_assign(user, request.role, by=call.invoker)
-    return _account(user)
+        now = roles.role_assign(user, request.role, by=call.invoker).role
+        if before and call.is_root:
+            ways = ways_left(user.identity.did, roles.paths_of(roles.role_get(before)), roles.paths_of(now))
+    return messages.UserRoleResponse(**dict(_account(user)), ways=ways)
 
 
 @behavior(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pydantic import Field
 
 from node.actors.rules.message import Message
+from node.cap.ways import WaysLeft
 
 
 class RoleEntry(Message):
@@ -53,6 +54,10 @@ class AccountEntry(Message):
         alias="MachineUser",
         description="The user of the machines as whom the person's containers write to folders of a machine.",
     )
+
+
+class UserRoleResponse(AccountEntry, WaysLeft):
+    """An account, and the ways by which it still has capabilities of its former role."""
 
 
 class ListedAccount(AccountEntry):

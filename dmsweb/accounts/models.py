@@ -83,6 +83,9 @@ class ApiToken(AbstractAuthToken):  # type: ignore[misc]
     deployment = models.CharField(
         max_length=64, blank=True, help_text="Id of the only deployment that it is for."
     )
+    made_with = models.CharField(
+        max_length=64, blank=True, editable=False, help_text="Key of the API token with which it was created."
+    )
     revoked_at = models.DateTimeField(null=True, blank=True)
 
     objects = AuthTokenManager.from_queryset(RecordedRows)()
@@ -97,4 +100,4 @@ class ApiToken(AbstractAuthToken):  # type: ignore[misc]
     @property
     def scope(self) -> Scope:
         """The part of its owner's rights that the token allows."""
-        return Scope(tuple(self.capabilities), self.deployment, self.expiry)
+        return Scope(tuple(self.capabilities), self.deployment, self.expiry, self.token_key)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse, QueryDict
 from django.shortcuts import redirect, render
@@ -19,7 +18,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from dmsweb.accounts.roles import roles
 from node.actors import invocation
-from node.pages.requests import demand, invoke, refusals_told
+from node.pages.requests import demand, done_told, invoke, refusals_told
 
 LIST = "/dms/user/list"
 ROLES = "/dms/role/list"
@@ -133,6 +132,6 @@ def people_do(request: HttpRequest) -> HttpResponse:
             return _people(request, invoke(request, INVITE, asked)["Link"])
         if path not in ACTIONS:
             raise Refusal("invalid_request", f"this page cannot invoke {path[:80]!r}")
-        invoke(request, path, ACTIONS[path](request.POST))
-        messages.success(request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.")
+        answer = invoke(request, path, ACTIONS[path](request.POST))
+        done_told(request, f"{request.POST.get('name', '')[:150]}: done. The change is in effect.", answer)
     return redirect("teams" if path.startswith(("/dms/team/", "/dms/organisation/")) else "people")

@@ -32,7 +32,7 @@ from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Invitation
 from node.pages.panel import within
-from node.pages.requests import invoke
+from node.pages.requests import done_told, invoke
 
 ROWS = 25
 PEOPLE_SHOWN = 200
@@ -88,7 +88,7 @@ def capabilities_do(request: HttpRequest) -> HttpResponse:
         if row is not None:
             made = json.dumps(answer["Token"], separators=(",", ":"))
             return _page(request, made=made, made_for=row.owner.name, for_other_sites=True)
-    messages.success(request, "Done. The change is in effect.")
+    done_told(request, "Done. The change is in effect.", answer)
     return redirect("capabilities")
 
 

@@ -44,6 +44,7 @@ from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.inboxes import REPLY_TO, Replies, routed
 from node.actors.rules.limits import PUBLIC, Caller, Patience, address_key, rate_limit_exceeded
 from node.actors.rules.mailbox import Mailbox
+from node.cap.shown import Shown
 from node.logger.rules import context
 from node.models import Node
 from node.peers.exclusions import refuse_blocked, refuse_ended
@@ -75,6 +76,7 @@ class Actor:
         self.mailbox = mailbox
         self.replies = Replies()
         self._identities: Recent[str, Identity] = Recent(IDENTITIES_KEPT)
+        self._shown = Shown()
         self._node: tuple[float, Node] | None = None
 
     def compose(
@@ -216,6 +218,8 @@ class Actor:
             )
         else:
             decision = context.admit(claimed, subject, self.did, wanted, envelope.capabilities, now_ns)
+        if decision.allowed or not envelope.broadcast:
+            self._shown.note(context, claimed, decision)
         if decision.allowed and claimed != subject:
             decision = self._speaks_for(envelope, decision, claimed)
         elif not decision.allowed and claimed == subject:
@@ -242,7 +246,10 @@ class Actor:
                 payload=payload,
             )
             raise refusal
-        return Admitted(self._identity(claimed), decision, _is_root(claimed, context))
+        invoker = self._identity(claimed)
+        if invoker.user_id is not None and (name := selectors.disabled_account(claimed)):
+            raise not_authorized(subject, entry.path, f"the account {name} is disabled")
+        return Admitted(invoker, decision, _is_root(claimed, context))
 
     def _identity(self, did: str) -> Identity:
         # Rows of identities are never deleted and their DIDs never change.
@@ -306,7 +313,6 @@ class Actor:
                 expires_at=moment_of(envelope.expires_ns),
                 is_root=admitted.root,
                 no_reply=not envelope.reply_to,
-                token=admitted.decision.token,
             )
             given = {} if payload is None else payload
             return run(entry, call, given, admitted.decision, topic).wire()

@@ -21,7 +21,6 @@ from node.actors.rules.message import Message
 
 if TYPE_CHECKING:
     from capabilities.models import Identity
-    from capabilities.token.rules.tokens import Token
     from node.models import Node
 
 Request = TypeVar("Request", bound=Message)
@@ -34,8 +33,7 @@ ENSEMBLE_ID_MAX = 64
 class Call:
     """One invocation: the invoker, the node, the time, and the `source` (`web`, `rest`, `cli`, `admin` or `peer`).
 
-    `path`: the path of the behavior. `no_reply`: the invoker wants no reply. `token`: the token that allowed a
-    message.
+    `path`: the path of the behavior. `no_reply`: the invoker wants no reply.
     """
 
     invoker: Identity
@@ -48,7 +46,6 @@ class Call:
     is_root: bool = False
     path: str = ""
     no_reply: bool = False
-    token: Token | None = None
 
     @property
     def ensemble_id(self) -> str:

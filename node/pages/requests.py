@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 from django.contrib import messages
 from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest
+from django.template.loader import render_to_string
 
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
@@ -30,6 +31,14 @@ def invoke(
         node=node,
     )
     return answer.wire()
+
+
+def done_told(request: HttpRequest, done: str, answer: Mapping[str, Any]) -> None:
+    """Say on the next page that something is done; as a warning if the answer lists ways that stay open."""
+    if ways := answer.get("Ways"):
+        messages.warning(request, render_to_string("capabilities/ways.html", {"done": done, "ways": ways}))
+    else:
+        messages.success(request, done)
 
 
 @contextmanager

@@ -27,7 +27,6 @@ class Peer(Recorded):
         "revocations_seen",
         "version",
         "greeted_at",
-        "brought",
     )
 
     class Via(models.TextChoices):
@@ -45,13 +44,7 @@ class Peer(Recorded):
     version = models.CharField(
         max_length=32, blank=True, editable=False, help_text="The release of its software."
     )
-    # From its messages and the invitation.
-    brought = models.JSONField(
-        null=True,
-        blank=True,
-        editable=False,
-        help_text="The token of another site by which it was let in last.",
-    )
+    # From the invitation.
     via = models.CharField(max_length=8, choices=Via.choices)
     since = models.DateTimeField(default=timezone.now, editable=False)
     # Set by people.
@@ -102,6 +95,21 @@ class Peer(Recorded):
         if self.last_error_at and (self.last_seen_at is None or self.last_error_at >= self.last_seen_at):
             return "unreachable"
         return "reachable" if self.last_seen_at else "unknown"
+
+
+class ShownToken(models.Model):
+    """A delegation that somebody else issued, and that its holder has sent with a message."""
+
+    subject = models.CharField(max_length=160, help_text="DID of the holder.")
+    digest = models.CharField(max_length=64)
+    text = models.TextField(help_text="The token as JSON.")
+    expires_at = models.DateTimeField(db_index=True)
+
+    class Meta:
+        constraints = [models.UniqueConstraint(fields=["subject", "digest"], name="shown_token_once")]
+
+    def __str__(self) -> str:
+        return f"a token of {self.subject}"
 
 
 class PeerEvent(models.Model):

@@ -20,7 +20,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.machine.selectors import WINDOWS
 from node.models import Outgoing, Peer, PeerEvent
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import done_told, invoke, refusals_told
 from node.pages.rules.formats import count
 from node.peers.rules.invitations import BASE, POOL, WORDS
 from node.peers.selectors import topology
@@ -147,8 +147,7 @@ def peer_ping(request: HttpRequest) -> HttpResponse:
 
 def _done(request: HttpRequest, path: str, payload: dict[str, Any], said: str) -> HttpResponse:
     with refusals_told(request):
-        invoke(request, path, payload)
-        messages.success(request, said)
+        done_told(request, said, invoke(request, path, payload))
     return redirect("peers")
 
 

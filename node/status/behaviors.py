@@ -82,7 +82,7 @@ def _hello(call: Call, request: HelloRequest) -> HelloResponse:
     did = DidDocument(uri=call.node.identity.did)
     if request.time is None or call.source != "peer":
         return HelloResponse(did=did)
-    said = greeted(call.invoker, request.time, request.record, request.since, request.version, call.token)
+    said = greeted(call.invoker, request.time, request.record, request.since, request.version)
     return HelloResponse(did=did, **said)
 
 

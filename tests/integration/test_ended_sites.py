@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -96,3 +97,25 @@ def test_sites_that_met_through_a_common_one_work_for_each_other(idle: Bed, tmp_
         shut(two, key)
     finally:
         join(two, three)
+
+
+def test_a_revocation_says_that_a_third_site_still_lets_the_site_in(idle: Bed, tmp_path: Path) -> None:
+    one, two, _ = idle.sites
+    pinned = written(tmp_path, ensemble(a={"peer": peer_of(one)}))
+    job = deploy(two, pinned)["id"]
+    try:
+        for token in one.json("cap", "list")["items"]:
+            if token["subject"] == two.did and "/dms/deployment" in token["capabilities"]:
+                said = one.cli("cap", "revoke", str(token["id"])).stdout
+        assert check(one, two, "/dms/deployment/commit") == 0
+        assert plan(two, pinned)["placeable"]
+        assert "which counts here" in said
+        assert "keeps its access to it" in said
+        (command,) = set(re.findall(r"to close: \./dms (.*)", said))
+        one.cli(*command.split())
+        assert check(one, two, "/dms/deployment/commit") == 1
+        assert not plan(two, pinned)["placeable"]
+        wait_for(lambda: status(one, job) == "Failed", what="the end of its job", timeout_s=60)
+        wait_for(lambda: status(two, job) == "Failed", what="that its orchestrator knows", timeout_s=120)
+    finally:
+        join(one, two)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 
 from celery import shared_task
 from django.db import connections
@@ -72,6 +73,13 @@ def tell_revocations(keys: list[str]) -> None:
 def greet_back(pk: int) -> None:
     """Say hello to one site that has just contacted this one."""
     each(list(Peer.objects.filter(pk=pk, blocked_at=None)), hello.greet)
+
+
+@shared_task(name=hello.GREET_OTHERS)
+def greet_others(pk: int, since_s: float) -> None:
+    """Say hello to all sites but one, unless they got a hello since then."""
+    since = datetime.fromtimestamp(since_s, UTC)
+    each(list(Peer.objects.filter(blocked_at=None).exclude(pk=pk).exclude(greeted_at__gt=since)), hello.greet)
 
 
 @shared_task(name=outgoing.DELIVER)

@@ -44,13 +44,15 @@ Allows = Callable[[Token, str], bool]
 class Decision:
     """Whether something is allowed, the reason as a sentence, and the token that allows it, if any.
 
-    `token_keys` are the keys of that token's whole chain, from the token itself to its root.
+    `token_keys` are the keys of that token's whole chain, from the token itself to its root. `carried` are all valid
+    tokens of a message, trusted or not.
     """
 
     allowed: bool
     why: str
     token_keys: tuple[str, ...] = ()
     token: Token | None = field(default=None, compare=False, repr=False)
+    carried: tuple[Token, ...] = field(default=(), compare=False, repr=False)
 
 
 class CapabilityContext(TokenIssuer):
@@ -325,8 +327,8 @@ class CapabilityContext(TokenIssuer):
                 self._usable(subject_id, capabilities, now_ns, allows), capabilities, allows
             )
         if found is None:
-            return Decision(False, _why_not(subject_id, capabilities, flaws + more))
-        return _resting_on(found)
+            return Decision(False, _why_not(subject_id, capabilities, flaws + more), carried=brought)
+        return _resting_on(found, brought)
 
 
 def permits(
@@ -371,8 +373,9 @@ def permits(
     return Decision(False, _why_not(subject_did, (capability,), flaws))
 
 
-def _resting_on(token: Token) -> Decision:
-    return Decision(True, f"a token of {token.issuer}", tuple([link.key for link in token.links()]), token)
+def _resting_on(token: Token, carried: tuple[Token, ...] = ()) -> Decision:
+    keys = tuple([link.key for link in token.links()])
+    return Decision(True, f"a token of {token.issuer}", keys, token, carried)
 
 
 def _parsed(blob: bytes, flaws: list[str]) -> tuple[Token, ...]:

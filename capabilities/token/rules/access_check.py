@@ -6,8 +6,8 @@ the tokens that the DID sends, because only that node knows whom else it trusts.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 
 from capabilities.anchor.rules.context import CapabilityContext, permits
 from capabilities.rules.product import DMS
@@ -52,19 +52,11 @@ def on_this_node(
     if who in context.ended:
         commands = (f"here: {DMS} invite", f"at the site of {who}: {DMS} join LINK")
         return Answer(False, decision.why, missing="a new invitation", commands=commands)
-    accepted = [token for token in context.anchors.require if _covers(context, token, can, now_ns)]
-    alone = _invocation(who, can, context.did, now_ns)
-    for anchor in accepted:
-        if allow_action(anchor, alone):
-            why = f"a require anchor accepts tokens that {who} signs itself"
-            return Answer(True, why, tuple(anchor.links()))
     flaws: list[str] = []
-    for given in usable_delegations(context, sent, who, can, context.did, now_ns, flaws):
-        if context.trusts(_invocation(who, can, context.did, now_ns, given)):
-            return Answer(
-                True, f"a delegation by {given.issuer}, which {who} sends along", tuple(given.links())
-            )
-        flaws.append(f"this node trusts no issuer in the chain from {given.issuer} for this capability")
+    if found := next(_accepted(context, who, can, sent, now_ns, flaws), None):
+        token, why = found
+        return Answer(True, why, tuple(token.links()))
+    accepted = [token for token in context.anchors.require if _covers(context, token, can, now_ns)]
     grant = f"here: {DMS} cap grant {option}{who} {can}"
     others = dict.fromkeys(anchor.subject for anchor in accepted)
     missing = f"a token for {can} that names {who}, from this node or one of its roots"
@@ -76,6 +68,71 @@ def on_this_node(
         missing=missing,
         commands=(grant, *(f"at the site of {did}: {DMS} cap grant {who} {can}" for did in others)),
     )
+
+
+def _accepted(
+    context: CapabilityContext, who: str, can: str, sent: Iterable[Token], now_ns: int, flaws: list[str]
+) -> Iterator[tuple[Token, str]]:
+    """Yield each require anchor and each delegation in `sent` that lets a message of `who` in, with the reason."""
+    alone = _invocation(who, can, context.did, now_ns)
+    for anchor in context.anchors.require:
+        if allow_action(anchor, alone) and context.flaw(anchor, now_ns) is None:
+            yield anchor, f"a require anchor accepts tokens that {who} signs itself"
+    plain = _without(context, who)
+    for given in usable_delegations(context, sent, who, can, context.did, now_ns, flaws):
+        if plain.trusts(_invocation(who, can, context.did, now_ns, given)):
+            yield given, f"a delegation by {given.issuer}, which {who} sends along"
+        else:
+            flaws.append(f"this node trusts no issuer in the chain from {given.issuer} for this capability")
+
+
+@dataclass(frozen=True, slots=True)
+class Opening:
+    """A token that lets somebody invoke `paths`. Without a token, they are a root."""
+
+    token: Token | None
+    paths: tuple[str, ...]
+
+
+def openings(
+    context: CapabilityContext,
+    who: str,
+    below: Sequence[str],
+    held: Sequence[Token],
+    sent: Sequence[Token],
+    now_ns: int,
+    *,
+    kept: Sequence[str] = (),
+) -> list[Opening]:
+    """Return everything that by itself lets `who` invoke a path below one of `below`, and not below one of `kept`."""
+    # What a chain allows is the narrowest of its paths, so one of the paths that are written down.
+    written = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
+    asked = [
+        path
+        for path in sorted({*below, *written})
+        if covered(tuple(below), (path,)) and not covered(tuple(kept), (path,))
+    ]
+    found: dict[Token | None, list[str]] = {}
+    plain = _without(context, who)
+    for path in asked:
+        ways: list[Token | None] = [token for token, _ in _accepted(context, who, path, sent, now_ns, [])]
+        ways += [token for token in held if permits(plain, who, path, (token,), now_ns).allowed]
+        ways += [None] if who in context.roots else []
+        for way in ways:
+            if not covered(tuple(found.setdefault(way, [])), (path,)):
+                found[way].append(path)
+    return [Opening(token, tuple(paths)) for token, paths in found.items()]
+
+
+def may_delegate(context: CapabilityContext, below: Sequence[str], now_ns: int) -> dict[str, list[str]]:
+    """Return the DIDs whose delegations this node accepts for paths below one of `below`, with these paths."""
+    found = {did: list(below) for did in context.roots}
+    for anchor in context.anchors.require:
+        paths = [path for path in anchor.capabilities if covered(tuple(below), (path,))]
+        paths += [path for path in below if covered(anchor.capabilities, (path,))]
+        if paths and context.flaw(anchor, now_ns) is None:
+            found[anchor.subject] = list(dict.fromkeys([*found.get(anchor.subject, ()), *paths]))
+    return found
 
 
 def on_other_node(
@@ -143,6 +200,14 @@ def usable_delegations(
 def _invocation(who: str, can: str, to: str, now_ns: int, given: Token | None = None) -> Token:
     """Return the token of a message by `who`, without a signature. It rests on `given`, if any."""
     return Token("invoke", who, who, to, (), (can,), b"", now_ns, chain=given)
+
+
+def _without(context: CapabilityContext, who: str) -> CapabilityContext:
+    """Return the context without the anchors that name `who`. With them, every token of `who` would seem to count."""
+    require = (anchor for anchor in context.anchors.require if anchor.subject != who)
+    plain = CapabilityContext(context.did, ended=context.ended)
+    plain.anchors = replace(context.anchors, roots=context.roots - {who}, require=tuple(require))
+    return plain
 
 
 def _covers(context: CapabilityContext, anchor: Token, can: str, now_ns: int) -> bool:

@@ -39,12 +39,13 @@ class Scope:
     """The scope of an API token.
 
     Without `capabilities`, it has all those of the person. `deployment` is an id or empty. With `until` None, the token
-    does not expire.
+    does not expire. `key` is the beginning of its text, which identifies it.
     """
 
     capabilities: tuple[str, ...] = ()
     deployment: str = ""
     until: datetime | None = None
+    key: str = ""
 
     @property
     def whole(self) -> bool:

@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import json
+import shlex
+
 from pydantic import Field
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts import services
 from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.token import services as tokens
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.cap.ways import GOES_ON, Way, WaysLeft
 
 
 class TokenNewRequest(Message):
@@ -112,8 +117,21 @@ def token_list(call: Call, request: Empty) -> TokenListResponse:
     return TokenListResponse(tokens=[TokenEntry.model_validate(_entry(row)) for row in rows])
 
 
-@behavior("/dms/token/revoke", request=TokenRevokeRequest, response=Empty, changes=True)
-def token_revoke(call: Call, request: TokenRevokeRequest) -> Empty:
-    """Revoke an API token at once. Open sockets and terminals that use it close."""
+@behavior("/dms/token/revoke", request=TokenRevokeRequest, response=WaysLeft, changes=True)
+def token_revoke(call: Call, request: TokenRevokeRequest) -> WaysLeft:
+    """Revoke an API token at once. Open sockets and terminals that use it close.
+
+    Tokens that were created with it stay valid, so that a program can replace its own. The answer lists them.
+    """
     tokens.token_revoke(_owner(call, request.user), request.key)
-    return Empty()
+    return WaysLeft(ways=[_way(row) for row in tokens.tokens_made_with(request.key)])
+
+
+def _way(row: ApiToken) -> Way:
+    asked = json.dumps({"Key": row.token_key, "User": row.user.get_username()})
+    return Way(
+        through=f"The API token {row} ({row.token_key}) was created with the revoked one.",
+        capabilities=row.capabilities,
+        command=f"{DMS} actor cmd /dms/token/revoke {shlex.quote(asked)}",
+        effect=GOES_ON,
+    )

@@ -69,7 +69,12 @@ def token_create(
             "not_authorized", why, status=403, hint="use a token with more rights, or the page API tokens"
         )
     _, text = ApiToken.objects.create(
-        user=user, expiry=lifetime, name=name[:64], capabilities=list(paths), deployment=only
+        user=user,
+        expiry=lifetime,
+        name=name[:64],
+        capabilities=list(paths),
+        deployment=only,
+        made_with=scope.key if scope else "",
     )
     return str(text)
 
@@ -91,6 +96,18 @@ def token_revoke(user: User, key: str) -> None:
     if not rows.update(revoked_at=now, expiry=now):
         raise not_found("token", key)
     account_changed(user.pk)
+
+
+def tokens_made_with(key: str) -> list[ApiToken]:
+    """Return the valid API tokens that were created with this one, or with one of those."""
+    found: list[ApiToken] = []
+    keys = [key]
+    while keys:
+        level = list(ApiToken.objects.filter(made_with__in=keys).select_related("user").order_by("created"))
+        found += level
+        keys = [row.token_key for row in level]
+    now = timezone.now()
+    return [row for row in found if row.expiry is None or row.expiry > now]
 
 
 def token_find(text: str) -> ApiToken:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
@@ -20,7 +19,7 @@ from capabilities.services import is_root
 from deployments.rules import states
 from deployments.selectors import visible_to
 from dmsweb.accounts.token.services import tokens_live
-from node.pages.requests import invoke, refusals_told
+from node.pages.requests import done_told, invoke, refusals_told
 
 NEW = "/dms/token/new"
 DEPLOYMENTS_SHOWN = 50
@@ -62,8 +61,8 @@ def tokens(request: HttpRequest) -> HttpResponse:
 def token_end(request: HttpRequest, key: str) -> HttpResponse:
     """Revoke one of the person's tokens."""
     with refusals_told(request):
-        invoke(request, "/dms/token/revoke", {"Key": key})
-        messages.success(request, "The API token has been revoked.")
+        answer = invoke(request, "/dms/token/revoke", {"Key": key})
+        done_told(request, "The API token has been revoked.", answer)
     return redirect("tokens")
 
 

@@ -21,6 +21,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
+from dmsweb.cli.common.ways import told
 from dmsweb.launch.processes.table import running_pid
 
 ADMIN = "admin"
@@ -87,10 +88,9 @@ def role_(session: Session, name: str, role: str) -> None:
     """Invoke /dms/user/role."""
     answer = ask(session, "/dms/user/role", {"Name": name, "Role": role})
     shown = {"name": name, "role": answer["Role"], "admin": answer["Admin"], "did": answer["DID"]}
-    session.show(
-        shown,
-        lambda out: out.line(f"{name} has {'the role ' + answer['Role'] if answer['Role'] else 'no role'}"),
-    )
+    ways = answer.get("Ways", [])
+    has = f"{name} has {'the role ' + answer['Role'] if answer['Role'] else 'no role'}"
+    session.show(shown | {"ways": ways}, lambda out: told(out, has, ways))
 
 
 @verb("invite", help="Create a link with which one person creates an account.", group=user)

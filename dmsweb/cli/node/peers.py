@@ -12,6 +12,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.ways import told
 
 peers = verbs(
     "peers",
@@ -106,7 +107,7 @@ def _pinged(out: Output, answer: Mapping[str, Any]) -> None:
 @click.option("--reason", default="", help="Shown to the site when its messages are refused.")
 def block(session: Session, did: str, reason: str) -> None:
     answer = session.call("/dms/node/peers/block", {"DID": did, "Reason": reason})
-    session.show(answer, lambda out: out.line(f"blocked {answer['DID']}"))
+    session.show(answer, lambda out: told(out, f"blocked {answer['DID']}", answer.get("Ways", ())))
 
 
 @verb("unblock", help="Unblock a site; it gets its earlier rights back.", group=peers)

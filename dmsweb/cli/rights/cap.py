@@ -8,7 +8,7 @@ token. The printed token lists are for messages that come through other nodes, a
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.user import accounts, note
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.common.ways import told
 
 if TYPE_CHECKING:
     from capabilities.token.rules.tokens import Token
@@ -77,6 +78,18 @@ def did_of_subject(session: Session, subject: str) -> str:
     except DidFault as fault:
         raise Refusal("invalid_did", str(fault), hint=f"`{DMS} key did NAME` prints one") from None
     return subject
+
+
+def is_key(text: str) -> bool:
+    """Say whether a text is the key of a token, `issuer#subject#nonce`."""
+    return text.startswith("did:") and text.count("#") == 2
+
+
+def ways_after(taken: Iterable[tuple[str, Sequence[str]]]) -> list[dict[str, Any]]:
+    """Return the ways by which each DID still has at this site the paths that were taken from it."""
+    from node.cap.ways import ways_left
+
+    return [way.wire() for did, paths in taken for way in ways_left(did, paths)]
 
 
 def read_tokens(text: str) -> tuple[Token, ...]:
@@ -209,16 +222,22 @@ def remove(session: Session, context: str, **given: str | None) -> None:
     """Remove the given anchors. Exit with code 1 if the context has none of them."""
     kind, value = chosen(given)
     accounts(session)
-    from capabilities.anchor.contexts import anchors_remove
+    from capabilities.anchor.contexts import anchor_named, anchors_remove
 
-    entries = _entries(kind, value)
+    named = kind in ("require", "provide") and is_key(value)
+    entries: dict[str, Any] = (
+        {kind: (anchor_named(context, kind, value),)} if named else _entries(kind, value)
+    )
     gone = anchors_remove(context, **entries)
     if not gone:
         hint = f"{DMS} cap list -c {context} lists its anchors"
         raise Refusal("not_found", f"{context} holds no such {kind}", status=404, hint=hint)
     note(f"/dms/cap/{kind}/remove", {"Context": context, "Keys": _keys(entries)})
-    answer = {"context": context, "removed": gone}
-    session.show(answer, lambda out: out.line(f"{context}: {gone} removed"))
+    taken = [(did, ("/",)) for did in entries.get("roots", ())]
+    taken += [(token.subject, token.capabilities) for token in entries.get("require", ())]
+    ways = ways_after(taken) if context == NODE else []
+    answer = {"context": context, "removed": gone, "ways": ways}
+    session.show(answer, lambda out: told(out, f"{context}: {gone} removed", ways))
 
 
 @verb("save", help="Save a context as cap/NAME.cap in the site's folder.", group=cap)

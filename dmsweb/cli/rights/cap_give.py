@@ -14,7 +14,8 @@ from capabilities.rules.refusal import Refusal, not_found
 from capabilities.rules.times import NS, point
 from dmsweb.cli.accounts.user import accounts, note
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, read_tokens
+from dmsweb.cli.common.ways import told, ways_lines
+from dmsweb.cli.rights.cap import NODE, cap, context_option, did_of_subject, is_key, read_tokens, ways_after
 
 if TYPE_CHECKING:
     from capabilities.key.rules.keys import Signer
@@ -123,7 +124,7 @@ def revoke(session: Session, context: str, tokens: str) -> None:
     from capabilities.selectors import rows_of
     from capabilities.token.rules.tokens import TokenList
 
-    named = tokens.startswith("did:") and tokens.count("#") == 2
+    named = is_key(tokens)
     row = rows_of(tokens).first() if named else None
     if tokens.isdigit():
         row = Token.objects.filter(pk=int(tokens)).first()
@@ -132,8 +133,9 @@ def revoke(session: Session, context: str, tokens: str) -> None:
     if row is not None:
         services.revoke(row, _signer(session, row.context) if row.context else None)
         note("/dms/cap/revoke", {"ID": row.pk})
-        number = row.pk
-        session.show({"id": number, "revoked": True}, lambda out: out.line(f"revoked {number}"))
+        number, ways = row.pk, ways_after([(row.subject, row.capabilities)])
+        answer = {"id": number, "revoked": True, "ways": ways}
+        session.show(answer, lambda out: told(out, f"revoked {number}", ways))
         return
     found = context_get(context)
     key = _signer(session, context)
@@ -148,6 +150,8 @@ def revoke(session: Session, context: str, tokens: str) -> None:
     anchors_add(context, revoke=revocations)
     note("/dms/cap/revoke", {"Context": context, "Keys": [one.key for one in revocations]})
     session.output.json(TokenList(revocations).document())
+    for line in ways_lines(ways_after((one.subject, one.capabilities) for one in listed)):
+        session.output.log(line)
 
 
 @verb("waive", help="Give up a token that the context received, at once and for good.", group=cap)
@@ -160,7 +164,7 @@ def waive(session: Session, context: str, tokens: str) -> None:
     from capabilities.token import waiver
     from capabilities.token.rules.tokens import TokenList
 
-    if tokens.startswith("did:") and tokens.count("#") == 2:
+    if is_key(tokens):
         listed = [token for token in anchors_of(context)[1].provide if token.key == tokens]
         if not listed:
             raise not_found("token", tokens)

@@ -10,20 +10,20 @@ from typing import Any
 from pydantic import Field
 
 from capabilities.anchor import contexts
-from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from capabilities.selectors import CONTEXT, revoked_words, site_context, tokens_of
+from capabilities.selectors import CONTEXT, site_context, tokens_of
 from capabilities.token.rules import access_check
 from capabilities.token.rules.access_check import Answer
 from capabilities.token.rules.inspection import links
 from capabilities.token.rules.tokens import Token, TokenList
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.cap import door
 from node.cap.behaviors.tokens import TOKENS, known_key, tokens_in
 from node.models import Peer
-from node.peers.exclusions import CODE, blocked_words
+from node.peers.exclusions import CODE
 from node.peers.rules.delivery import RefusedThere
 from node.peers.services.sending import ask, of_peer
 
@@ -77,14 +77,17 @@ def answered(
 ) -> CapCheckResponse:
     """Answer the question from the tables of this site, by the context `name`; an empty name means the node's own.
 
-    `sent` are tokens that `who` sends with its messages, besides those of its context if that is kept here.
+    `sent` are tokens that `who` sends with its messages, besides those that this site knows.
     """
     known_key(who)
     now_ns, site = time.time_ns(), site_context()
     context = site if on == site.did else contexts.context_get(name or CONTEXT)
-    sent = (*sent, *_provided(who))
-    if on in ("", context.did):
-        answer = _here(context, who, can, sent, now_ns, "" if context.did == site.did else name)
+    sent = (*sent, *door.sent_by(who))
+    if on in ("", context.did) and context.did == site.did:
+        answer = door.decided(who, can, sent)
+    elif on in ("", context.did):
+        held, option = tokens_of(who), f"-c {name} "
+        answer = access_check.on_this_node(context, who, can, held, now_ns, sent=sent, option=option)
     else:
         known_key(on, "On")
         context = site
@@ -102,19 +105,6 @@ def answered(
         commands=list(answer.commands),
         known=answer.known,
     )
-
-
-def _here(
-    context: CapabilityContext, who: str, can: str, sent: Iterable[Token], now_ns: int, name: str
-) -> Answer:
-    if not name and (words := blocked_words(who)):
-        unblock = f"here: {DMS} peers unblock {who}"
-        return Answer(False, words, missing="the removal of the block here", commands=(unblock,))
-    option = f"-c {name} " if name else ""
-    answer = access_check.on_this_node(context, who, can, tokens_of(who), now_ns, sent=sent, option=option)
-    if not answer.allowed and not name and (words := revoked_words(who, can)):
-        return replace(answer, why=f"{answer.why}; {words}")
-    return answer
 
 
 def _asked(answer: Answer, who: str, can: str, on: str, offered: tuple[Token, ...]) -> Answer:
@@ -164,15 +154,6 @@ def _unconfirmed(answer: Answer, why: str, commands: tuple[str, ...] = ()) -> An
 
 def _keys(chain: Any) -> list[Any]:
     return [link.get("key") for link in chain if isinstance(link, dict)] if isinstance(chain, list) else []
-
-
-def _provided(did: str) -> tuple[Token, ...]:
-    """Return the tokens that others gave to a DID: from its context if that is kept here, else those it sent last."""
-    found = contexts.context_of(did)
-    if found:
-        return found.anchors.provide
-    rows = Peer.objects.filter(did=did, brought__isnull=False).values_list("brought", flat=True)
-    return tuple(Token.parse(document) for document in rows)
 
 
 class CapInspectRequest(Message):

@@ -12,7 +12,7 @@ from pydantic import Field
 from capabilities import services
 from capabilities.anchor import contexts
 from capabilities.key.rules.did import DidFault, key_of
-from capabilities.models import Anchor, Identity
+from capabilities.models import Identity
 from capabilities.models import Token as TokenRow
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
@@ -26,6 +26,7 @@ from capabilities.token.rules.tokens import Token, TokenList
 from capabilities.token.waiver import waive_own
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.cap.ways import WaysLeft, ways_left
 from node.network.admission import REVOCATION
 
 TOKENS = "A token, or a token list."
@@ -141,6 +142,14 @@ class CapRevokeRequest(Message):
     key: str = Field("", alias="Key", max_length=400, description="issuer#subject#nonce")
 
 
+class CapRevokeResponse(CapTokensResponse, WaysLeft):
+    """The revocation, and the ways by which the token's holder still gets in. Work that runs goes on."""
+
+
+class CapRemoveResponse(CapAnchorResponse, WaysLeft):
+    """`OK`, and the ways by which the subject of a require anchor still gets in."""
+
+
 class CapWaiveRequest(Message):
     """A token that the invoker holds, by its number in the list of tokens or by its key."""
 
@@ -197,19 +206,15 @@ def revoke_anchor(call: Call, request: TokensRequest) -> CapAnchorResponse:
     return _anchored(call, revoke=tokens_in(request.token, "Token"))
 
 
-@behavior("/dms/cap/remove", request=CapRemoveRequest, response=CapAnchorResponse, changes=True)
-def cap_remove(call: Call, request: CapRemoveRequest) -> CapAnchorResponse:
+@behavior("/dms/cap/remove", request=CapRemoveRequest, response=CapRemoveResponse, changes=True)
+def cap_remove(call: Call, request: CapRemoveRequest) -> CapRemoveResponse:
     """Remove a require or provide anchor from the node's context."""
-    row = Anchor.objects.filter(context=CONTEXT, kind=request.kind, key=request.key).first()
-    if row is None:
-        raise not_found(f"{request.kind} anchor", request.key)
-    # The row holds the token, so that an expired anchor can be removed too.
-    token = (Token.parse(row.token),)
-    if request.kind == "require":
-        contexts.anchors_remove(CONTEXT, require=token)
-    else:
-        contexts.anchors_remove(CONTEXT, provide=token)
-    return CapAnchorResponse()
+    token = contexts.anchor_named(CONTEXT, request.kind, request.key)
+    if request.kind == "provide":
+        contexts.anchors_remove(CONTEXT, provide=(token,))
+        return CapRemoveResponse()
+    contexts.anchors_remove(CONTEXT, require=(token,))
+    return CapRemoveResponse(ways=ways_left(token.subject, token.capabilities) if call.is_root else [])
 
 
 @behavior("/dms/cap/grant", request=CapGrantRequest, response=CapTokensResponse, changes=True)
@@ -254,13 +259,15 @@ def cap_delegate(call: Call, request: CapDelegateRequest) -> CapTokensResponse:
     return CapTokensResponse(token=TokenList(issued).document())
 
 
-@behavior("/dms/cap/revoke", request=CapRevokeRequest, response=CapTokensResponse, changes=True)
-def cap_revoke(call: Call, request: CapRevokeRequest) -> CapTokensResponse:
+@behavior("/dms/cap/revoke", request=CapRevokeRequest, response=CapRevokeResponse, changes=True)
+def cap_revoke(call: Call, request: CapRevokeRequest) -> CapRevokeResponse:
     """Revoke a token that was issued here, and every token that rests on it. This cannot be undone."""
     row = token_row(request.id, request.key)
     if not call.is_root and row.issuer != call.invoker.did:
         raise not_found("token", request.key or request.id)
-    return CapTokensResponse(token=TokenList((services.revoke(row),)).document())
+    revocation = TokenList((services.revoke(row),)).document()
+    ways = ways_left(row.subject, row.capabilities) if call.is_root else []
+    return CapRevokeResponse(token=revocation, ways=ways)
 
 
 @behavior("/dms/cap/waive", request=CapWaiveRequest, response=CapTokensResponse, changes=True)

@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.cap.ways import WaysLeft, ways_past_block
 from node.models import Outgoing, Peer
 from node.peers.services import outgoing, peers
 
@@ -29,7 +30,7 @@ class UnblockRequest(Message):
     did: str = Field(alias="DID", max_length=160, description="DID, or the name of a known site.")
 
 
-class BlockResponse(Message):
+class BlockResponse(WaysLeft):
     """The site, and whether it is blocked now."""
 
     did: str = Field(alias="DID")
@@ -81,7 +82,7 @@ def peers_block(call: Call, request: BlockRequest) -> BlockResponse:
     """Block a site: its messages are refused with the given reason, and this site sends it none."""
     peer = known(request.did)
     peers.block(call, peer, request.reason)
-    return BlockResponse(did=peer.did, blocked=True)
+    return BlockResponse(did=peer.did, blocked=True, ways=ways_past_block(peer.did))
 
 
 @behavior("/dms/node/peers/unblock", request=UnblockRequest, response=BlockResponse, changes=True)

@@ -11,6 +11,7 @@ from capabilities.selectors import site_context
 from capabilities.token.rules.access_check import on_this_node
 from capabilities.token.rules.chains import allow_delegation, implies
 from capabilities.token.rules.tokens import Token
+from node.cap.shown import shown_by
 from node.models import Peer
 from node.peers.rules.invitations import words_of
 
@@ -38,14 +39,14 @@ def agreements() -> dict[str, dict[str, Any]]:
 def let_in_by_others(peers: Iterable[Peer]) -> dict[str, list[tuple[str, str]]]:
     """Return what sites may do here with tokens of other sites, by DID, as a check of their messages decides it."""
     context, now_ns = site_context(), time.time_ns()
-    brought = {peer.did: Token.parse(peer.brought) for peer in peers if peer.brought}
     return {
         did: [
             (path, words_of(path))
-            for path in token.capabilities
-            if on_this_node(context, did, path, (), now_ns, sent=(token,)).allowed
+            for path in dict.fromkeys(path for token in shown for path in token.capabilities)
+            if on_this_node(context, did, path, (), now_ns, sent=shown).allowed
         ]
-        for did, token in brought.items()
+        for did, shown in shown_by(peer.did for peer in peers).items()
+        if shown
     }
 
 

@@ -22,7 +22,7 @@ from capabilities.rules.gojson import JsonFault, stored_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
-from capabilities.selectors import CONTEXT, site_context, site_identity
+from capabilities.selectors import CONTEXT, site_context
 from capabilities.token.revocations import revocations_accept, revocations_since
 from capabilities.token.rules.tokens import Token, TokenFault, TokenList, subsumes, verify
 from node.models import Peer, PeerEvent
@@ -72,6 +72,7 @@ def _replaces(token: Token, held: list[Token]) -> bool:
 
 HELLO = "/public/hello"
 GREET, GREET_BACK = "workers.tasks.peers.greet", "workers.tasks.peers.greet_back"
+GREET_OTHERS = "workers.tasks.peers.greet_others"
 # A site that we greeted within the last two rounds needs no hello in return for its own.
 BACK_AFTER = timedelta(seconds=NUMBERS.peer_hello_s * 2)
 VERSION_MAX = 32
@@ -129,6 +130,14 @@ def greet(peer: Peer, to: Destination | None = None) -> Greeting:
     return Greeting(to.handle.did, answer.rtt_ms, clock, added)
 
 
+def tokens_show(but: Peer) -> None:
+    """Say hello soon to the sites other than `but`, which has just given this site a token.
+
+    A hello carries all tokens. Those who accept the new one should know of it before they revoke another.
+    """
+    wake(GREET_OTHERS, but.pk, time.time(), queue=NETWORK)
+
+
 def _hello(to: Destination, peer: Peer, ahead_ns: int) -> Answer:
     payload = {
         "Time": time.time_ns(),
@@ -150,17 +159,6 @@ def _version(peer: Peer, told: Any) -> None:
     if isinstance(told, str) and told != peer.version and len(told) <= VERSION_MAX and told.isprintable():
         Peer.objects.filter(pk=peer.pk).update(version=told)
         peer.version = told
-
-
-def _brought(peer: Peer, token: Token | None) -> None:
-    """Store the delegation on which a peer's message rests, unless it is this site's own: those are here anyway."""
-    given = token.chain if token is not None else None
-    if given is not None and site_identity().did in given.issuers:
-        given = None
-    document = given.document() if given is not None else None
-    if document != peer.brought:
-        Peer.objects.filter(pk=peer.pk).update(brought=document)
-        peer.brought = document
 
 
 def _learn(document: Any, peer: Peer, offset_ns: int) -> None:
@@ -202,10 +200,8 @@ def accept(tokens: tuple[Token, ...], peer: Peer) -> int:
         return added
 
 
-def greeted(
-    invoker: Identity, told_ns: int, record: Any, since: int, runs: str = "", token: Token | None = None
-) -> dict[str, Any]:
-    """Record a hello from another site and return the answer. `token`: the one that allowed it."""
+def greeted(invoker: Identity, told_ns: int, record: Any, since: int, runs: str = "") -> dict[str, Any]:
+    """Record a hello from another site and return the answer."""
     now_ns = time.time_ns()
     if record is not None:
         found = AddressRecord.parse(record, now_ns=now_ns, clock_off_ns=told_ns - now_ns)
@@ -224,7 +220,6 @@ def greeted(
         peer_event(peer, PeerEvent.Kind.GREETED)
         clock = clock_note(peer, (told_ns - now_ns) // MS)
         _version(peer, runs)
-        _brought(peer, token)
         outgoing.send_now(peer)
         if news or peer.greeted_at is None or timezone.now() - peer.greeted_at > BACK_AFTER:
             # The site has just come up: greet it now, so that both sides know each other before our next round.

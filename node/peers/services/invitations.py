@@ -164,6 +164,7 @@ def join(call: Call, text: str) -> Joined:
         _anchor(Anchor.Kind.PROVIDE, got)
         peer = peer_learn(theirs, Peer.Via.JOINED)
         node_event(call.node, "peer", f"joined {peer}", actor=call.invoker.did, peer=peer.did)
+        hello.tokens_show(peer)
     try:
         hello.greet(peer)
     except Refusal as refusal:
@@ -250,6 +251,7 @@ def accept(call: Call, record_document: Any, token_document: Any, proof: str) ->
         _anchor(Anchor.Kind.PROVIDE, got)
         peer = peer_learn(record, Peer.Via.INVITED)
         node_event(call.node, "peer", f"{peer} has joined", actor=row.created_by.did, peer=peer.did)
+        hello.tokens_show(peer)
     return gave
 
 

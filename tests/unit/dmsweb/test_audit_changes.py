@@ -37,6 +37,7 @@ NOT_RECORDED = {
         "nodeevent",
         "outgoing",
         "peerevent",
+        "showntoken",
         "portreservation",
         "reservation",
         "seennonce",

@@ -66,8 +66,10 @@ def test_a_chain_that_begins_on_the_device(dms: Dms, tmp_path: Path, monkeypatch
     assert len(listed["provide"]["tok"]) == 1
     assert dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", PEERS)["Allowed"]
     assert dms("cap", "remove", "-c", "ledger:01", "--root", FRIEND)["removed"] == 1
-    no = dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", PEERS, code=1)
-    assert no["Commands"] == [f"here: ./dms cap grant -c ledger:work {FRIEND} {PEERS}"]
+    # The delegation from above still counts.
+    assert dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", PEERS)["Allowed"]
+    no = dms("cap", "check", "-c", "ledger:work", "--who", FRIEND, "--can", "/dms/cap", code=1)
+    assert no["Commands"] == [f"here: ./dms cap grant -c ledger:work {FRIEND} /dms/cap"]
     saved = Path(dms("cap", "save", "-c", "ledger:work")["file"])
     assert saved.name == "ledger:1.cap"
     assert dms("cap", "load", "-c", "ledger:work", str(saved))["provide"] == 1

@@ -316,3 +316,13 @@ def test_the_key_of_an_invitation_is_named(people, monkeypatch: pytest.MonkeyPat
     assert ">an invitation<" not in client.get("/capabilities/").content.decode()
     invoke(identity=people.identity("alice"), path="/dms/node/peers/invite", payload={}, source="rest")
     assert ">an invitation<" in client.get("/capabilities/").content.decode()
+
+
+def test_a_revocation_on_the_page_names_the_ways_that_stay_open(people, handed_on):
+    grant(people.node.identity, people.identity("bob").did, [f"{PATH}/<b>"], DAY)
+    other = Token.objects.latest("pk")
+    asked = {"do": "/dms/cap/revoke", "id": handed_on[0].pk}
+    page = text(people.client("alice").post(DO, asked, follow=True))
+    assert f"bob still holds token {other.pk}." in page
+    assert f'data-copy="./dms cap revoke {other.pk}"' in page
+    assert f"{PATH}/<b>" not in page

@@ -6,6 +6,7 @@ import itertools
 import math
 import random
 import re
+import time
 from datetime import timedelta
 from html import unescape
 from typing import Any
@@ -17,12 +18,13 @@ from django.utils import timezone
 
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.models import Anchor
-from capabilities.selectors import CONTEXT
-from capabilities.services import audit, grant, identity_for_peer
+from capabilities.rules.times import moment_of
+from capabilities.services import grant, identity_for_peer, root_add, root_remove
+from capabilities.token.rules.tokens import issue
 from deployments.models import Deployment, Job, Share
 from deployments.pages.rules.graph import Curve, Part, Vertex, Way, draw
 from deployments.remote.selectors import jobs
+from node.models import ShownToken
 from tests.unit.deployments.world import GIB
 from tests.unit.dmsweb.elsewhere import Spread, node_of, site_known
 
@@ -166,22 +168,17 @@ def test_the_right_of_another_site_rests_on_what_it_was_given_for_jobs(
 
 def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job: Deployment) -> None:
     owner = identity_for_peer(spread.peer.did)
-    organisation = identity_for_peer(did_of(PrivateKey.generate().public), lambda _: "the institute")
+    key = PrivateKey.generate()
+    organisation = identity_for_peer(did_of(key.public), lambda _: "the institute")
     job.allocations.update(owner=owner)
-    Deployment.objects.filter(pk=job.pk).update(owner=owner)
-    chain = [f"{owner.did}#{owner.did}#n2", f"{organisation.did}#{owner.did}#n1"]
-    said: dict[str, Any] = {
-        "actor": owner.did,
-        "path": "/dms/deployment/commit",
-        "outcome": "allowed",
-        "source": "peer",
-    }
-    audit(**said, request={"EnsembleID": "another"}, token_chain=["did:key:zX#a#b"])
-    audit(**said, request={"EnsembleID": job.pk}, token_chain=chain)
+    ends_ns = time.time_ns() + 3600 * 10**9
+    token = issue(key, action="delegate", subject=owner.did, capabilities=["/dms"], expires_ns=ends_ns)
+    ShownToken.objects.create(subject=owner.did, text=token.text(), expires_at=moment_of(ends_ns))
+    root_add(organisation.did)
     (listed,) = jobs(spread.people.identity("alice"))
     assert listed.allowed
     assert listed.by == "a token from the institute, which came with the request"
-    Anchor.objects.create(context=CONTEXT, kind=Anchor.Kind.REVOKE, key=chain[1])
+    root_remove(organisation.did)
     assert jobs(spread.people.identity("alice"))[0].by == "no valid token"
 
 

@@ -101,7 +101,8 @@ def test_what_is_brought_along_counts_as_at_the_door(
         contexts.anchors_add("dms", revoke=[revoke(by, token)])
     answer = check(here, sender.did, Provide=TokenList((token,)).document())
     assert answer["Allowed"] == lets_in(here, sender, token) == allowed
-    assert not check(here, sender.did)["Allowed"]
+    # The site knows the token now, because the sender has shown it.
+    assert check(here, sender.did)["Allowed"] == allowed
 
 
 def test_a_chain_that_is_too_long_for_the_anchor_does_not_count(here: House) -> None:

@@ -176,7 +176,8 @@ def test_what_happens_with_a_site_is_its_history(here, there):
 def test_a_blocked_site_is_refused_with_words_and_neither_asked_nor_greeted(here, there):
     peer = known(there)
     assert "DID" in greets_here(here, there)
-    assert invoke(here, BLOCK, DID="there", Reason="it floods us") == {"DID": there.did, "Blocked": True}
+    answer = invoke(here, BLOCK, DID="there", Reason="it floods us")
+    assert (answer["DID"], answer["Blocked"]) == (there.did, True)
     refused = greets_here(here, there)
     assert refused["type"].endswith("peer_blocked")
     assert "it floods us" in refused["detail"]

@@ -1,0 +1,78 @@
+"""The delegations of others that came with messages. The door counts them, so a check must know them, too."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.anchor.rules.context import CapabilityContext, Decision
+from capabilities.rules.cache import Recent
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.times import moment_of
+from capabilities.token.rules.tokens import Token
+from node.models import Peer, ShownToken
+
+SENDERS_KEPT = 4096
+
+
+class Shown:
+    """Stores what each sender shows. A message with the same delegations as an earlier one costs no query."""
+
+    def __init__(self) -> None:
+        self._stored: Recent[tuple[bytes, ...], bool] = Recent(SENDERS_KEPT)
+
+    def note(self, context: CapabilityContext, sender: str, decision: Decision) -> None:
+        """Store the delegations to `sender` on which the valid tokens of its message rest.
+
+        A known site's are all kept, because this site may come to trust their issuers. Anybody can make up further
+        senders, so these leave only the delegation that let them in.
+        """
+        given = _delegations(decision.carried, sender, context.did)
+        digests = tuple(token.digest for token in given)
+        if not given or self._stored.get(digests):
+            return
+        known = Peer.objects.filter(did=sender).exists()
+        deciding = _delegations([decision.token] if decision.token else [], sender, context.did)
+        kept = given if known else deciding
+        _store(sender, kept[: NUMBERS.shown_tokens_max])
+        if known or kept == given:
+            self._stored.put(digests, True)
+
+
+def _delegations(tokens: Iterable[Token], subject: str, own: str) -> list[Token]:
+    """Return the delegations to `subject` on which the tokens rest, without those that `own` issued: it has them."""
+    chains = (token.chain for token in tokens if token.chain is not None)
+    return [chain for chain in chains if chain.subject == subject and chain.issuer != own]
+
+
+def _store(subject: str, tokens: list[Token]) -> None:
+    held = ShownToken.objects.filter(subject=subject)
+    present = set(held.values_list("digest", flat=True)) if tokens else set()
+    rows = [
+        ShownToken(
+            subject=subject,
+            digest=token.digest.hex(),
+            text=token.text(),
+            expires_at=moment_of(token.expires_ns),
+        )
+        for token in tokens
+        if token.digest.hex() not in present
+    ]
+    if rows:
+        with transaction.atomic():
+            ShownToken.objects.bulk_create(rows, ignore_conflicts=True)
+            others = held.exclude(digest__in=[token.digest.hex() for token in tokens]).order_by("-pk")
+            oldest = others.values_list("pk", flat=True)[NUMBERS.shown_tokens_max - len(tokens) :]
+            held.filter(pk__in=list(oldest)).delete()
+
+
+def shown_by(dids: Iterable[str]) -> dict[str, list[Token]]:
+    """Return the unexpired delegations that each of the DIDs has shown."""
+    found: dict[str, list[Token]] = {did: [] for did in dids}
+    rows = ShownToken.objects.filter(subject__in=list(found), expires_at__gt=timezone.now()).order_by("pk")
+    for subject, text in rows.values_list("subject", "text"):
+        found[subject].append(Token.parse(json.loads(text)))
+    return found
