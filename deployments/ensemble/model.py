@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
 EXECUTORS = ("docker", "process", "vm", "firecracker", "containerd", "null")
@@ -224,7 +225,7 @@ class LocationSpec:
     reject: tuple[Place, ...] = ()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class NodeSpec:
     """One ensemble node: allocations that run on the same machine."""
 
@@ -235,6 +236,19 @@ class NodeSpec:
     peer: str = ""
     redundancy: int = 0
     failure_recovery: str = "stay_down"
+
+    @cached_property
+    def ports_by_allocation(self) -> Mapping[str, list[PortSpec]]:
+        """The ports of each allocation that has any."""
+        found: dict[str, list[PortSpec]] = {}
+        for port in self.ports:
+            found.setdefault(port.allocation, []).append(port)
+        return found
+
+    @cached_property
+    def port_holders(self) -> Mapping[int, str]:
+        """The first allocation that names each public port."""
+        return {port.public: port.allocation for port in reversed(self.ports) if port.public}
 
 
 @dataclass(frozen=True, slots=True)

@@ -70,8 +70,14 @@ def _mark_results() -> None:
 
 
 def _mark_logs() -> None:
-    """Let the log of each ended allocation say that it is missing, and not look as if nothing was written."""
+    """Say in the log of each ended allocation, and on the timeline, that the log is missing and not empty."""
     ended = Allocation.objects.filter(status__in=states.ALLOCATION_TERMINAL, attempt__gt=0, node__site="")
+    DeploymentEvent.objects.bulk_create(
+        DeploymentEvent(
+            deployment_id=key, kind="notice", text=f"the logs of ended allocations were {NOT_HELD}"
+        )
+        for key in ended.order_by().values_list("deployment_id", flat=True).distinct()
+    )
     for allocation in ended.iterator():
         folder = attempt_folder(allocation, allocation.attempt)
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

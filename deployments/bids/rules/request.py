@@ -259,10 +259,8 @@ def named_ports(spec: NodeSpec, allocation: str) -> tuple[int, ...]:
     A port counts once, even with two protocols or addresses. If several allocations share its number, the first one
     holds it.
     """
-    holders: dict[int, str] = {}
-    for port in spec.ports:
-        holders.setdefault(port.public, port.allocation)
-    return tuple(port for port, holder in holders.items() if port and holder == allocation)
+    named = dict.fromkeys(port.public for port in spec.ports_by_allocation.get(allocation, ()))
+    return tuple(port for port in named if spec.port_holders.get(port) == allocation)
 
 
 def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> Iterator[str]:

@@ -110,7 +110,7 @@ def _item(deployment: Deployment, ensemble: Ensemble, node_name: str, name: str)
     spec = ensemble.nodes[node_name]
     # The same owner, names and port inside lead to the same public port, also in a later deployment.
     same = (keeper(deployment.owner.did, deployment.person), deployment.name, node_name, name)
-    drawn = [port for port in spec.ports if port.allocation == name and not port.public]
+    drawn = [port for port in spec.ports_by_allocation.get(name, ()) if not port.public]
     return LedgerItem(
         allocation_id=allocation_id(deployment.pk, node_name, name),
         resources=needed(ensemble.allocations[name].resources),
@@ -147,8 +147,7 @@ def ports_given(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[dict[
     return [
         {"public": port.public or free.pop(0), "private": port.private, "protocol": port.protocol}
         | ({"address": port.address} if port.address else {})
-        for port in spec.ports
-        if port.allocation == name
+        for port in spec.ports_by_allocation.get(name, ())
     ]
 
 

@@ -71,8 +71,8 @@ def translate_(
     if session.json:
         session.output.json(done.document() | {"out": out if out != "-" else ""})
     elif done.text is not None and out == "-":
-        sys.stdout.write(done.text)
-        sys.stdout.flush()
+        # An ensemble is UTF-8, whatever the terminal can show.
+        click.echo(done.text.encode(), nl=False)
     if done.text is None:
         session.exit(EXIT_FAILED)
 

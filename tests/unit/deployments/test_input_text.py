@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from deployments.translate import translate
 from dmsweb.cli.deployment.run import literal
 from dmsweb.cli.deployment.single import Single, Unclear, variables
 from dmsweb.cli.deployment.translate import FILES_MAX, converted, lister
+from tests.support.require import ROOT
 
 PIECES = ["{{ name }}", "{$name}", "${HOME}", "$${A}", "${A:-${B}}", "$", "{", "}", "${", "x", "#", '"', "\\"]
 TEXTS = st.lists(st.sampled_from(PIECES), min_size=1, max_size=4).map("".join)
@@ -78,6 +80,17 @@ def test_the_command_of_a_single_container_stays_text() -> None:
     execution = {"image": "x", "cmd": ["${A:-${B}} {{ name }}", "$${A}"]}
     made = tree("a", executor="docker", kind="task", execution=execution, resources=sizes, ports=[])
     assert params(json.dumps(made))["cmd"] == ["${A:-${B}} {{ name }}", "${A}"]
+
+
+def test_translate_prints_utf_8_in_any_locale() -> None:
+    done = subprocess.run(
+        [ROOT / "dms", "translate", "-"],
+        input="services: {a: {image: x, environment: {NAME: Zoë}}}".encode(),
+        env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"},
+        capture_output=True,
+        check=True,
+    )
+    assert params(done.stdout.decode())["environment"] == ["NAME=Zoë"]
 
 
 def test_a_placeholder_keeps_its_anchor() -> None:

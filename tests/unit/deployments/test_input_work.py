@@ -13,6 +13,7 @@ from typing import Any, Self
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import Requested
 from deployments.ensemble import parse
 from deployments.ensemble.text.placeholders import resolve_text
 from deployments.secret.rules.registries import registries_in
@@ -84,7 +85,22 @@ def node_with(**members: Any) -> object:
     return parse(json.dumps({"allocations": allocations, "nodes": {"n": members}}))
 
 
+def bid_request(count: int) -> object:
+    sizes = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
+    one = {
+        "type": "task",
+        "executor": "docker",
+        "resources": sizes,
+        "execution": {"type": "docker", "image": "x"},
+    }
+    names = [f"a{number}" for number in range(count // 4)]
+    ports = [{"public": 0, "private": 1, "allocation": "a0"}] * count
+    tree = {"allocations": dict.fromkeys(names, one), "nodes": {"n": {"allocations": names, "ports": ports}}}
+    return Requested.of(parse(json.dumps(tree)).required())
+
+
 GROWING: dict[str, Callable[[int], object]] = {
+    "many allocations beside many ports": bid_request,
     "one port on many addresses": lambda n: node_with(
         allocations=["a"], ports=[{"public": one, "private": 1, "allocation": "a"} for one in addresses(n)]
     ),
