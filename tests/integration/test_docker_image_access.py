@@ -16,6 +16,7 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
 from tests.integration.docker_rig import Rig
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
+from workers.executors.docker import executor
 from workers.executors.docker.images import checks, marks, stock
 from workers.executors.docker.images.base import REFERENCE
 
@@ -206,3 +207,20 @@ def test_an_image_made_by_hand_runs_for_everybody_once_it_has_a_name(
     finally:
         rig.clean(docker_client)
         docker_client.images.remove(str(image.id), force=True)
+
+
+def test_a_name_that_moves_after_its_check_starts_nothing(
+    rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rig.run("true")  # makes the base image
+    docker_client.images.get(REFERENCE).tag(private)
+
+    def ready_and_moved(*given: Any) -> dict[str, Any]:
+        found = checks.ready(*given)
+        pull(rig, private, pull_policy="always")
+        return found
+
+    monkeypatch.setattr(executor, "ready", ready_and_moved)
+    with pytest.raises(ExecutorError, match="changed during the start") as refused:
+        rig.start(params={"image": private, "cmd": []}, owner_did=STRANGER)
+    assert refused.value.transient and len(rig.docker.executions(rig.node)) == 1

@@ -142,6 +142,7 @@ class DockerExecutor(Defaults):
             self._resumptions,
             request,
             bind_address=self._bind_address,
+            image_id=image.get("Id", ""),
             obtain_image=lambda: self._obtain_image(request),
             record=lambda container: self._record(request, container),
             check=image_check(image.get("Config") or {}),
@@ -355,10 +356,11 @@ class DockerExecutor(Defaults):
 
     def _base(self, request: ExecutionRequest) -> Mapping[str, Any]:
         """Return the engine's document of an image on which a build rests."""
+        if found := self._image(request):
+            return found
         self._obtain_image(request)
         with self._engine.errors("looking for the image"):
-            found: Mapping[str, Any] = self._engine.client().inspect_image(request.params["image"])  # type: ignore[no-untyped-call]
-        return found
+            return dict(self._engine.client().inspect_image(request.params["image"]))  # type: ignore[no-untyped-call]
 
     def _record(self, request: ExecutionRequest, container: str) -> None:
         """Record the output of a task, because a person may need every byte of it and without delay."""

@@ -61,6 +61,7 @@ class Launch:
         request: ExecutionRequest,
         *,
         bind_address: str,
+        image_id: str,
         obtain_image: Callable[[], None],
         check: Mapping[str, Any] | None,
         record: Callable[[str], None],
@@ -71,6 +72,9 @@ class Launch:
         self._resumptions = resumptions
         self._request = request
         self._bind_address = bind_address
+        self._image_id = image_id.removeprefix(
+            "sha256:"
+        )  # the one that was checked; empty for the product's own
         self._obtain_image = obtain_image
         self._check = check
         self._record = record
@@ -110,6 +114,7 @@ class Launch:
             if resumed:
                 updates.renew(self._engine, self._inspect(container), self._asked["HostConfig"])
             else:
+                self._demand_image(container)
                 self._prepare(container)
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
@@ -120,6 +125,12 @@ class Launch:
             if not resumed or isinstance(error, LeftOverError):
                 self._discard(container)
             raise
+
+    def _demand_image(self, container: str) -> None:
+        """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
+        if self._image_id and self._inspect(container)["Image"].removeprefix("sha256:") != self._image_id:
+            detail = f"image {self._request.params['image']} has changed during the start"
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
     def _prepare(self, container: str) -> None:
         """Put the first files into a new container and its new volumes."""
