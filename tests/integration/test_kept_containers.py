@@ -110,6 +110,12 @@ def test_a_changed_secret_brings_a_new_container_and_a_note(rig: Rig) -> None:
     assert rig.docker.inspect(third.execution_id).notes == ()
 
 
+def test_an_attempt_that_may_not_resume_removes_the_container_before(rig: Rig) -> None:
+    ran(rig, attempt(rig, 1))
+    assert ran(rig, attempt(rig, 2, resumes=False)) == "start 1, 2 lines\n"
+    assert len(rig.docker.executions(rig.node)) == 1
+
+
 def test_a_container_is_found_when_the_home_has_forgotten_its_attempt(rig: Rig) -> None:
     ran(rig, first := attempt(rig, 1))
     ran(rig, attempt(rig, 2))

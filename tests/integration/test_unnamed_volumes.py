@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.utils import timezone
 from docker import DockerClient
 
@@ -17,7 +18,7 @@ from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
 from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
-from deployments.volume.unnamed import going_with
+from deployments.volume.unnamed import going_with, name_for
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
@@ -26,6 +27,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.pull import obtain
 from workers.executors.docker.starting import volumes
+from workers.volume.folders import owner_folder
 from workers.volume.services import SIZES
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -176,3 +178,19 @@ def test_a_container_of_the_release_before_hands_the_engines_volume_over(
     assert shop.sh(deployment, "cat /db/rows; stat -c %u /db") == ["seed", "row", "70"]
     assert not docker_client.volumes.list(filters={"name": anonymous["Name"]})
     assert len(docker_client.containers.list(all=True, filters={"ancestor": shop.image})) == 1
+
+
+def test_the_engines_volume_stays_if_it_cannot_be_handed_over(
+    shop: Shop, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr(volumes, "declared", lambda *_: [])
+        deployment = shop.deploy()
+    (running,) = docker_client.containers.list(filters={"label": f"dms.deployment={deployment.pk}"})
+    name = running.attrs["Mounts"][0]["Name"]
+    folder = owner_folder(settings.DMS_HOME.root, shop.owner.did)
+    folder.mkdir(parents=True, exist_ok=True)
+    (folder / name_for("shop", "db", "/db")).write_text("a file is in the way")
+    shop.stop(deployment)
+    docker_client.volumes.get(name).remove()
+    assert deployment.events.filter(kind="notice", text__contains=f"{name} (/db)").exists()
