@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 
 from django.http import HttpResponseBase
-from django.utils.http import content_disposition_header
+from django.utils.http import content_disposition_header, http_date
 
 from capabilities.rules.refusal import Refusal
 from deployments.browse.rules import PICTURE_MAX_BYTES, path_checked, picture
@@ -25,7 +25,10 @@ def download(place: Place, path: str) -> HttpResponseBase:
     path = path_checked(path)
     try:
         told, chunks = place.begin("read", path, 0, 0)
-        return _answer(place, chunks, "application/octet-stream", path.rpartition("/")[2], told["bytes"])
+        response = _answer(place, chunks, "application/octet-stream", path.rpartition("/")[2], told["bytes"])
+        with suppress(ValueError, OverflowError, OSError):  # a workload can give a file any time
+            response.headers["Last-Modified"] = http_date(told["changed"])
+        return response
     except Refusal as refusal:
         if refusal.code != NOT_A_FILE:
             raise

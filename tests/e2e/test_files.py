@@ -90,6 +90,7 @@ def test_files_of_people_are_data_for_the_site(site: Site, deployment: str) -> N
             assert answer.headers["Content-Type"] == "application/octet-stream"
             assert answer.headers["Content-Disposition"] == f'attachment; filename="{name}"'
             assert "sandbox" in answer.headers["Content-Security-Policy"]
+            assert answer.headers["Last-Modified"].endswith(" GMT")
             shown = http.get(f"{base}content/", params={"path": f"/data/{name}", "show": "1"})
             assert shown.status_code == 409
         assert (

@@ -42,7 +42,7 @@ class Arrival:
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """What an archive may do beyond that which holds for all."""
+    """Further limits and choices for one archive."""
 
     room: Room | None = None
     entries_max: int = ENTRIES_MAX

@@ -1,4 +1,4 @@
-"""What `.dockerignore` and `.dmsignore` leave out of a folder, by Docker's rules.
+"""Decides what `.dockerignore` and `.dmsignore` leave out of a folder, by Docker's rules.
 
 Libraries for Git's rules differ in what `**` and exceptions mean. A regular expression for each pattern could take
 exponential time, and a node also reads the patterns of strangers. So all patterns run together as one automaton, whose
@@ -146,7 +146,7 @@ def _takes(step: str, letter: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Ignored:
-    """What stays behind of a folder: all that one of the files names, except the paths in `keep`."""
+    """The files of a folder that stay behind: all that one of the ignore files names, except the paths in `keep`."""
 
     files: Sequence[Patterns] = ()
     keep: Collection[str] = ()

@@ -1,4 +1,4 @@
-"""What an attempt has left as its results, and what is missing."""
+"""Describes the results that an attempt has left, and those that are missing."""
 
 from __future__ import annotations
 

@@ -114,7 +114,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
     "--rm/--keep",
     "remove",
     default=False,
-    help="Delete the deployment and its log at the end, unless results could not come back; default: keep.",
+    help="Delete the deployment and its log at the end, unless output or results could not come back; default: keep.",
 )
 @click.option("--detach", "-d", is_flag=True, help="Print the id and return; the command keeps running.")
 @click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
@@ -360,7 +360,7 @@ class Watch:
             for line in dict.fromkeys(reason_line(reason) for reason in reasons):
                 self.session.output.log(f"  - {line}")
         if remove:
-            self._remove()
+            self._remove(has_output=not missing)
         return code
 
     def _code(self, document: dict[str, Any], exit_code: int | None) -> int:
@@ -373,12 +373,12 @@ class Watch:
             return exit_code if 0 <= exit_code <= 255 else 128 + abs(exit_code) % 128
         return 0 if document["status"] == "Completed" else EXIT_OURS
 
-    def _remove(self) -> None:
-        if self.results is not None and not self.results.settled():
+    def _remove(self, *, has_output: bool) -> None:
+        if not has_output or (self.results is not None and not self.results.settled()):
             said = (
-                f"the deployment stays, because it has the only copy of results: {DMS} delete {self.key[:8]}"
+                f"the deployment stays, because not all has come back: {DMS} delete {self.key[:8]} deletes it"
             )
-            self.session.output.log(f"{said} deletes it")
+            self.session.output.log(said)
             return
         try:
             self.session.call("/dms/node/deployment/delete", {"ID": self.key})

@@ -5,12 +5,14 @@ from __future__ import annotations
 import io
 import os
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output
+from dmsweb.cli.deployment.waiting import tell_results
 from dmsweb.cli.files.results import Results, Wanted
 from tests.support.archives import TIME, archive_of
 
@@ -113,3 +115,13 @@ def test_a_file_gets_its_new_name_and_what_is_missing_is_said(capfd: pytest.Capt
     assert brought(awaited("none")) == (False, True)
     assert "none did not come back: it was not there" in capfd.readouterr().err
     assert [Wanted.parse(text).here for text in ("/srv/out/", "a/out")] == [Path("out"), Path("a/out")]
+
+
+@pytest.mark.parametrize(("said", "whole"), [("there is no /b", True), ("1 file of /a is missing", False)])
+def test_waiting_for_a_deployment_tells_lost_results_from_unwritten_ones(
+    said: str, whole: bool, capfd: pytest.CaptureFixture[str]
+) -> None:
+    event = {"allocation_id": "x.job", "data": {"places": ["/a; reboot"], "left_out": [said]}}
+    session: Any = SimpleNamespace(output=Output(), pages=lambda *_, **params: [event])
+    assert tell_results(session, {"id": "0123abcd", "status": "Completed"}) is whole
+    assert f"cp '0123abcd/job:/a; reboot' .\nresults of job: {said}\n" in capfd.readouterr().err

@@ -242,6 +242,16 @@ def test_results_in_an_archive_are_read_like_files(folder: Path, tmp_path: Path)
         assert facts(tmp_path / name) == facts(folder)
 
 
+def test_a_copy_of_results_that_lack_files_fails(folder: Path, tmp_path: Path) -> None:
+    (tmp_path / "results.tar").write_bytes(b"".join(packed(tree(tmp_path), "/there", pytest.fail)[1]))
+    for path, code in (("/there", 1), ("/there/run.sh", 0)):
+        command = Command(files="pack", argv=(path,))
+        files = Files(request(command, archive=str(tmp_path / "results.tar"), missing=["1 is missing"]), KEPT)
+        said = b"".join(chunk for name, chunk in iter(files.read, None) if name == "stderr")
+        assert (files.wait(), said) == (code, b"1 is missing\n" * code)
+        files.close()
+
+
 def test_work_that_nobody_wants_ends(tmp_path: Path) -> None:
     with (tmp_path / "large").open("wb") as file:
         file.truncate(1 << 40)

@@ -20,7 +20,7 @@ from typing import Any
 from deployments.ensemble.members.container import BUNDLE, MODIFIED, URL
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
-from deployments.files.rules.archives import dated
+from deployments.files.rules.archives import dated, opened
 from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF
@@ -90,37 +90,12 @@ def files_archive(files: Sequence[Mapping[str, Any]]) -> bytes:
 
 def content_of(packed: Iterable[bytes]) -> Iterator[bytes]:
     """Yield the content of the single file in a tar archive, which comes in chunks."""
-    with tarfile.open(fileobj=_Stream(packed), mode="r|") as tar:
+    with tarfile.open(fileobj=opened(packed), mode="r|") as tar:
         for entry in tar:
             if file := tar.extractfile(entry):
                 while data := file.read(COPIED_BYTES):
                     yield data
             return
-
-
-class _Stream(io.RawIOBase):
-    """Chunks as a file that can be read once."""
-
-    def __init__(self, chunks: Iterable[bytes]) -> None:
-        self._chunks = iter(chunks)
-        self._held = b""
-
-    def readable(self) -> bool:
-        """Say that it can be read."""
-        return True
-
-    def read(self, size: int = -1) -> bytes:
-        """Return up to `size` bytes, fewer only at the end."""
-        parts, length = [self._held], len(self._held)
-        while size < 0 or length < size:
-            if not (chunk := next(self._chunks, b"")):
-                break
-            parts.append(chunk)
-            length += len(chunk)
-        whole = b"".join(parts)
-        cut = length if size < 0 else size
-        self._held = whole[cut:]
-        return whole[:cut]
 
 
 def user_ids(said: str, passwd: str) -> tuple[int, int]:
