@@ -122,7 +122,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
             "ambiguous" if places else "not_found",
             f"{len(places) or 'no'} nodes of other sites have a volume {request.name} that is not one person's",
             status=409 if places else 404,
-            hint=f"name its node with --node NAME, or its number in {DMS} volume list with --id",
+            hint=f"name its node or its id: {DMS} volume assign NAME --to PERSON --node NODE",
         )
     row = elsewhere.volume_assign(*places.pop(), owner, request.new_name or request.name)
     return _item(row, mounted_by([row])[row.pk])
@@ -153,7 +153,7 @@ def _find(call: Call, request: VolumeInfoRequest) -> Volume:
             "ambiguous",
             f"several volumes are called {request.name}: those of {places}",
             status=409,
-            hint="choose one with --node NAME and --owner NAME, or with --id NUMBER",
+            hint=f"choose one by its node, its owner or its id, as in {DMS} volume show NAME --id {found[0].pk}",
         )
     return found[0]
 

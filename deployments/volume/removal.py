@@ -7,11 +7,11 @@ from typing import Final
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.remote.volume.selectors import only_listed
-from deployments.remote.volume.services import COMPARE
 from deployments.volume.selectors import mounted_by
 from node.machine.signals import freed
 from node.models import Volume
 from node.selectors import host_node
+from node.volume.people import COMPARE
 from node.volume.services import volume_delete_ask, volume_gone
 from node.wake import NETWORK, wake
 

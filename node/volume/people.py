@@ -12,6 +12,8 @@ from typing import Final
 
 # The first release that takes a person's key with a commit, and that lists, shows and deletes a site's volumes.
 PEOPLE_SINCE: Final = "0.3.0"
+# The task that tells one such site which volumes to delete, and asks it for the others.
+COMPARE: Final = "workers.tasks.volumes.compare"
 KEY_LENGTH: Final = 16
 KEY_PATTERN: Final = f"[0-9a-f]{{{KEY_LENGTH}}}"
 NAME_MAX: Final = 128

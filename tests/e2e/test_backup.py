@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import tarfile
 import threading
@@ -285,3 +286,22 @@ def from_the_future(file: Path, target: Path) -> None:
     manifest["version"] = "0.9.3"
     with target.open("wb") as out:
         archive.write(out, manifest, {name: folder / name for name in manifest["files"]})
+
+
+def test_nothing_starts_on_a_volume_whose_files_the_backup_lacks(tmp_path: Path) -> None:
+    require("docker")
+    file, run = tmp_path / "site.dmsbackup", ("run", "--cpu", "0.1", "-v", "rows:/data", IMAGE, "--")
+    with running_site() as site:
+        onboard_when_free(site)
+        site.cli(*run, "touch", "/data/kept")
+        site.cli("backup", str(file))
+        lose(site)
+        site.cli("restore", str(file))
+        site.up()
+        wait_for(lambda: site.read("/volumes/")["items"][0]["missing_at"], what="the loss to be noticed")
+        refused = site.cli(*run, "true", check=False)
+        assert refused.returncode and "volume delete rows" in refused.stderr
+        (saved,) = site.home.with_name("lost").glob("work/volumes/*/rows")
+        shutil.copytree(saved, site.home / "work" / "volumes" / saved.parent.name / "rows")
+        wait_for(lambda: not site.read("/volumes/")["items"][0]["missing_at"], what="the files to be found")
+        assert site.cli(*run, "ls", "/data").stdout == "kept\n"

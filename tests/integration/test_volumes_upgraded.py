@@ -36,15 +36,18 @@ def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
         new, old = bed.sites
         ann, ben = (Person.added(old, name, tmp_path) for name in ("ann", "ben"))
         cleo = Person.added(new, "cleo", tmp_path)
-        ann.writes("own", new)
+        ann.writes("own", new, "--name", "own")
         ann.writes("both", new)
         assert ben.writes("both", new)[1] == ["ann", "ben"]
+        dora = Person.added(old, "dora", tmp_path)
+        dora.cli("delete", dora.deploys("both", new)["id"])
         cleo.writes("early", old)
 
         upgrade(bed)
 
         assert cleo.writes("early") == (True, ["cleo"] * 2)
         assert cleo.get(f"/volumes/{cleo.volumes()['early']['id']}/files/").status_code == 200
+        assert dora.volumes()["both"]["disputed"]
         assert ann.writes("own") == (True, ["ann"] * 2)
         assert ben.writes("own", new) == (False, ["ben"])
         refused = ben.deploys("both")
@@ -52,5 +55,5 @@ def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
         assert ben.get(f"/volumes/{ben.volumes()['both']['id']}/files/").status_code == 403
         assert ben.cli("volume", "assign", "both", "--to", "ben", check=False).returncode
         old.cli("volume", "assign", "both", "--to", "ann")
-        assert ann.writes("both") == (True, ["ann", "ben", "ann"])
+        assert ann.writes("both") == (True, ["ann", "ben", "dora", "ann"])
         assert ben.writes("both", new) == (False, ["ben"])

@@ -82,15 +82,15 @@ class Person:
             lambda: self.cli("logs", key, check=False).stdout.partition("notes:")[2].split(), what="its log"
         )
 
-    def deploys(self, volume: str, on: BedSite | None = None) -> dict[str, Any]:
+    def deploys(self, volume: str, on: BedSite | None = None, *more: str) -> dict[str, Any]:
         """Run that ensemble to its end, whatever that is."""
-        done = self.cli("deploy", "-f", self.ensemble(volume, on), "--wait", "--json", check=False)
+        done = self.cli("deploy", "-f", self.ensemble(volume, on), "--wait", "--json", *more, check=False)
         document: dict[str, Any] = json.loads(done.stdout)
         return document
 
-    def writes(self, volume: str, on: BedSite | None = None) -> tuple[bool, list[str]]:
+    def writes(self, volume: str, on: BedSite | None = None, *more: str) -> tuple[bool, list[str]]:
         """Run that ensemble; return whether the volume was said to exist, and the names in its notes."""
-        document = self.deploys(volume, on)
+        document = self.deploys(volume, on, *more)
         assert document["status"] == "Completed", document
         log = self.cli("logs", document["id"]).stdout
         return document["volumes"][0]["exists"], log.partition("notes:")[2].split()

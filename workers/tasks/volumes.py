@@ -10,11 +10,10 @@ from django.db.models import Q, QuerySet
 from capabilities.rules.refusal import Refusal
 from deployments.models import Share
 from deployments.remote.volume.messages import LIST
-from deployments.remote.volume.services import COMPARE
 from deployments.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import allowed_at, may_ask
-from node.volume.people import PEOPLE_SINCE
+from node.volume.people import COMPARE, PEOPLE_SINCE
 from workers.remote.volumes import compare_with, deleted_there, to_delete
 from workers.tasks.execute import alone
 from workers.tasks.peers import each
@@ -22,7 +21,7 @@ from workers.tasks.peers import each
 
 @shared_task(name=COMPARE)
 def compare(did: str) -> None:
-    """Compare the volumes with one site, after a start, an end or a deletion."""
+    """Compare the volumes with one site, after a start, an end, a deletion or its upgrade."""
     _with(Peer.objects.filter(did=did))
 
 

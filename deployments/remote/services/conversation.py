@@ -29,12 +29,11 @@ from deployments.remote.services.leases import asked_next, given_up, lease_asked
 from deployments.remote.services.reports import newest, report_take
 from deployments.remote.services.shares import environment_of, ports_told, remote_end
 from deployments.remote.volume.selectors import MISSING, as_stored
-from deployments.remote.volume.services import COMPARE
 from deployments.rules import states
 from deployments.services.unconfirmed_ends import ends_known, settle
 from node.models import Node, Peer
 from node.peers.exclusions import CODE as PEER_ENDED
-from node.volume.people import PEOPLE_SINCE, person_key
+from node.volume.people import COMPARE, PEOPLE_SINCE, person_key
 from node.wake import NETWORK, wake
 
 State = Share.State

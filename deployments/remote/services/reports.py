@@ -23,11 +23,12 @@ from deployments.models import Allocation, Deployment, Job, Share
 from deployments.nodes.services.loss import note_node_back, note_node_lost
 from deployments.remote.messages import LEASE_MAX_S
 from deployments.remote.services.leases import asked_next
-from deployments.remote.volume.services import COMPARE, volumes_mounted_there
+from deployments.remote.volume.services import volumes_mounted_there
 from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED
 from deployments.services.timeline import announce, record
 from node.models import Node
+from node.volume.people import COMPARE
 from node.wake import NETWORK, wake
 
 Status = Allocation.Status

@@ -5,7 +5,6 @@ from __future__ import annotations
 import functools
 from collections.abc import Collection, Iterable, Mapping
 from datetime import datetime
-from typing import Final
 from uuid import UUID
 
 from django.db import transaction
@@ -13,7 +12,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, AllocationTombstone, Deployment, Share
 from deployments.remote.volume.messages import StoredVolume
 from deployments.rules import states
 from node.machine.signals import freed
@@ -21,9 +20,6 @@ from node.models import Node, Volume
 from node.pages.live import changed
 from node.selectors import host_node
 from node.volume.people import name_parts, name_with_key, person_key
-
-# The task that tells one site which volumes to delete, and asks it for the others.
-COMPARE: Final = "workers.tasks.volumes.compare"
 
 
 def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) -> None:
@@ -52,11 +48,11 @@ def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetim
     """Bring the rows in line with what a site has listed. If that is the `whole` list, what it lacks is missing."""
     nodes = {node.peer_id: node for node in Node.known.filter(site=site)}
     there = {(nodes[one.peer].pk, one.name): one for one in listed if one.peer in nodes}
-    people = functools.cache(lambda: {person_key(one.did, site): one for one in Identity.objects.all()})
+    people = functools.cache(lambda: _people(site))
     with transaction.atomic():
         rows = list(Volume.objects.filter(node__site=site))
         for place in there.keys() - {(row.node_id, row.stored_as) for row in rows}:
-            if found := _found(place[0], there[place], people()):
+            if found := _found(site, place[0], there[place], people()):
                 rows.append(found)
         for row in rows:
             if told := there.get((row.node_id, row.stored_as)):
@@ -65,13 +61,32 @@ def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetim
                 _not_there(row, asked_at)
 
 
-def _found(node_id: UUID, told: StoredVolume, people: Mapping[str, Identity]) -> Volume | None:
+def _people(site: str) -> dict[str, Identity]:
+    """Return this site's people by their keys at a site. If only one has ever run there, no key means them, too."""
+    people = {person_key(one.did, site): one for one in Identity.objects.all()}
+    names = Node.known.filter(site=site).values("name")
+    ran = {
+        *AllocationTombstone.objects.filter(node_name__in=names)
+        .order_by()
+        .values_list("owner_did", flat=True)
+        .distinct(),
+        *Share.objects.filter(site=site).values_list("deployment__owner__did", flat=True).distinct(),
+    }
+    only = people.get(person_key(ran.pop(), site)) if len(ran) == 1 else None
+    return people | {"": only} if only else people
+
+
+def _found(site: str, node_id: UUID, told: StoredVolume, people: Mapping[str, Identity]) -> Volume | None:
     """Store a volume that this site did not know; None if its person has another one of that name there."""
     name, key = name_parts(told.name)
     owner = people.get(key)
+    if not key and (
+        told.deployment_name or Volume.objects.filter(node=node_id, owner=owner, name=name).exists()
+    ):
+        owner = None  # the provider would not mount it for them, or they have begun a new one meanwhile
     row, new = Volume.objects.get_or_create(
         node_id=node_id,
-        folder=key if owner else "",
+        folder=person_key(owner.did, site) if owner else "",
         name=name if owner else told.name,
         defaults={
             "owner": owner,
@@ -125,7 +140,7 @@ def volume_assign(node: Node, stored_as: str, owner: Identity, name: str) -> Vol
                 "exists",
                 f"{owner} has another volume called {name} on {node.name}",
                 status=409,
-                hint="give this one another name: --as NAME",
+                hint=f"give this one another name: {DMS} volume assign NAME --to PERSON --as OTHER",
             )
         _refuse_mounted(node, {(row.owner_id, row.name) for row in rows} - {(owner.pk, name)})
         kept = rows.filter(owner=owner).first() or rows.first() or Volume(node=node, stored_as=stored_as)

@@ -31,6 +31,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.services import outgoing
 from node.peers.services.peers import clock_note, own_record, peer_event, peer_learn, peer_seen
 from node.peers.services.sending import Answer, Destination, ask, of_peer
+from node.volume.people import COMPARE
 from node.wake import NETWORK, wake
 
 logger = logging.getLogger(__name__)
@@ -158,6 +159,8 @@ def _version(peer: Peer, told: Any) -> None:
     """Store the version that the other site runs."""
     if isinstance(told, str) and told != peer.version and len(told) <= VERSION_MAX and told.isprintable():
         Peer.objects.filter(pk=peer.pk).update(version=told)
+        if peer.version:
+            wake(COMPARE, peer.did, queue=NETWORK)
         peer.version = told
 
 

@@ -114,11 +114,29 @@ def test_redeploy_leaves_a_lost_provider_and_says_so(here: House, there: Provide
     assert deployment.events.filter(text__startswith="the volume data stays behind on").count() == 1
 
 
+def _of_another(here: House, like: Deployment) -> Deployment:
+    return world.submit(here.node, here.person, like.ensemble, name="another")
+
+
+@across
+def test_an_earlier_volume_belongs_to_the_only_person_who_ran_there(
+    here: House, there: Provider, stored: str
+) -> None:
+    running(here, there)
+    volumes_compare(
+        there.other.did, [StoredVolume(peer=there.peer_id, name="data")], timezone.now(), whole=True
+    )
+    take_work(here)
+    running(here, there, **mounting(), metadata={"name": "next"})
+    assert sent(there) == "data"
+
+
 @across
 def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
     here: House, there: Provider, stored: str
 ) -> None:
-    running(here, there, **mounting("other"))
+    theirs = running(here, there, **mounting("other"))
+    Share.objects.create(deployment=_of_another(here, theirs), site=there.other.did, epoch=1, nodes={})
     listed = [StoredVolume(peer=there.peer_id, name=name, used_bytes=7) for name in (stored, "before")]
     volumes_compare(there.other.did, listed, timezone.now(), whole=True)
     found = {row.name: (row.owner, row.used_bytes, bool(row.missing_at)) for row in Volume.objects.all()}
