@@ -47,6 +47,7 @@ from node.outside import OUTSIDE
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
+from workers.allocation.services import request_of
 
 pytestmark = pytest.mark.django_db
 ID = "ab" * 32
@@ -112,6 +113,13 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
             answer_read(changed, ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
     with pytest.raises(Refusal, match="round"):
         answer_read(first[0], ensemble_id=ID, nonce=2, keys={node.peer_id: node_key().public})
+
+
+def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, other: Identity) -> None:
+    bid(node, other, tree())
+    jobs.job_commit(other, replace(commitment(node, tree()), person="a" * 16), timezone.now())
+    assert {request_of(row).owner_did for row in Allocation.objects.all()} == {f"{other.did}#{'a' * 16}"}
+    assert {row.owner for row in Reservation.objects.all()} == {other}
 
 
 def test_of_later_waves_only_who_can_take_it_says_anything(
