@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from http.client import HTTPException, HTTPResponse
 from typing import Any
@@ -227,8 +227,18 @@ class Client:
                     response.read()
                     raise _answered(response)
                 yield response
+        except httpx.RemoteProtocolError as fault:
+            raise self._refused_now(path, params) or self._fault(fault) from None
         except httpx.HTTPError as fault:
             raise self._fault(fault) from None
+
+    def _refused_now(self, path: str, params: Mapping[str, Any]) -> Refusal | None:
+        """Ask again after a stream broke off: the site does that when the right ends, and cannot say why there."""
+        with suppress(httpx.HTTPError), self.http.stream("GET", path, params=dict(params)) as response:
+            if response.status_code in (401, 403, 404):
+                response.read()
+                return _answered(response)
+        return None
 
     def _fault(self, fault: httpx.HTTPError) -> Refusal:
         if isinstance(fault, httpx.ConnectError):

@@ -1,0 +1,53 @@
+"""The command line says what is public, and why a followed log has ended."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.working import IMAGE, deploy, ensemble, reached, shut_down
+from tests.support.engine import client
+from tests.support.site import ROOT, Site
+
+TICKS = ensemble("trap exit TERM; while true; do echo tick; sleep 0.2; done", image=IMAGE)
+
+
+@pytest.fixture
+def deployment(site: Site) -> str:
+    client().close()
+    made = deploy(site, TICKS, Name="ticks")
+    reached(site, made, "Running")
+    return made
+
+
+def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deployment: str) -> None:
+    site.cli("user", "add", "follower", "--role", "viewer")
+    site.cli("share", deployment, "follower")
+    token = site.json("user", "token", "follower")["token"]
+    words = [str(ROOT / "dms"), "--url", site.url, "--token", token, "logs", "--follow", deployment]
+    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+    with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as command:
+        try:
+            assert command.stdout is not None and command.stdout.readline() == b"tick\n"
+            site.cli("user", "disable", "follower")
+            assert b"does not accept the token" in command.communicate(timeout=60)[1]
+        finally:
+            command.kill()
+    shut_down(site, deployment)
+
+
+def test_deploy_show_and_the_list_say_that_it_is_public(site: Site, deployment: str, tmp_path: Path) -> None:
+    site.cli("publish", deployment, "80", "--to", "everybody")
+    (tmp_path / "ticks.yaml").write_text(site.read(f"/deployments/{deployment}/")["source"])
+    deployed = site.cli("deploy", "-f", str(tmp_path / "ticks.yaml"), "--name", "ticks", "--replace")
+    second = deployed.stdout.split()[0]
+    try:
+        said = "public: everybody can open port 80"
+        assert said in deployed.stderr
+        assert said in site.cli("show", second).stdout
+        assert site.cli("get", "deployments", "--search", "ticks").stdout.count("everybody") == 1
+    finally:
+        shut_down(site, second)
