@@ -16,7 +16,7 @@ import psycopg
 import pytest
 
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.results import Wanted, bring
+from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.upload import upload
 from dmsweb.home import Home
 from tests.e2e.test_forward import forwarded, said
@@ -176,7 +176,7 @@ def test_files_reach_a_further_machine_which_builds_an_image_and_results_come_ba
     }
     made = site.host.json("deploy", "-f", "-", "--wait", stdin=json.dumps(text))
     (row,) = site.host.read("/allocations/", deployment=made["id"])["items"]
-    assert bring(session, row["id"], [Wanted("/out", tmp_path / "out")])
+    assert Results(session, [Wanted("/out", tmp_path / "out")]).bring("results", row["id"])
     assert (tmp_path / "out" / "two").read_bytes() == b"0123456789abcdef" * 200_000
     assert "made there\n" in site.host.cli("logs", made["id"]).stdout
 
