@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from docker import DockerClient
-from docker.errors import APIError
+from docker.errors import APIError, NotFound
 
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
@@ -111,7 +111,10 @@ def private(
     push(docker_client, f"{repository}:1", credentials=LOGIN)
     yield f"{repository}:1"
     for image in docker_client.images.list(name=repository):
-        docker_client.images.remove(str(image.id), force=True)
+        for name in (*image.tags, *image.attrs["RepoDigests"]):
+            if name.startswith(repository):  # the base image may have this name, too
+                with suppress(NotFound):
+                    docker_client.images.remove(name, force=True)
     for volume in docker_client.volumes.list(filters={"label": f"{marks.REPOSITORY}={repository}"}):
         with suppress(APIError):
             volume.remove()
@@ -150,6 +153,17 @@ def test_a_private_pull_serves_nobody_else_before_its_record_is_written(
         pull(rig, private)
     rig.docker.stock.look()
     assert "is on this machine" in refusal(rig, private).detail
+
+
+def test_a_refused_or_cancelled_pull_leaves_no_lasting_mark(
+    rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(marks, "ENDING_S", 0)
+    assert refusal(rig, private).cause is Cause.IMAGE_UNAUTHORIZED
+    assert refusal(rig, private, cancelled=lambda: True).cause in (Cause.STOPPED, Cause.IMAGE_UNAUTHORIZED)
+    assert not docker_client.volumes.list(
+        filters={"label": f"{marks.REPOSITORY}={private.removesuffix(':1')}"}
+    )
 
 
 def test_a_registry_cannot_give_away_what_was_built_here(

@@ -25,6 +25,9 @@ from workers.executors.docker.images.records import listed, repositories_of
 PREFIX: Final = "dms-private-image-"
 MARK: Final = f"{LABEL}.private"
 IMAGE, REPOSITORY, BEFORE, UNTIL = (f"{MARK}.{name}" for name in ("image", "repository", "before", "until"))
+# The engine ends a pull as soon as nobody waits for it. After these causes it has ended it by itself.
+ENDING_S: Final = 5.0
+REFUSED: Final = (Cause.IMAGE_MISSING, Cause.IMAGE_UNAUTHORIZED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +60,26 @@ def cover(engine: Engine, image: Mapping[str, Any]) -> bool:
 def pulling(engine: Engine, image: str, before: Sequence[Mapping[str, Any]]) -> Iterator[None]:
     """Cover what a pull brings, until the block ends. `before` are the images of the engine.
 
-    The mark stays if the block fails and the engine may have the image. `forget_unused` removes it.
+    After a failure a mark stays for a moment, because the engine may just be finishing the pull, and then for as long
+    as it covers an image. `forget_unused` removes it.
     """
     repository = _canonical(parse_repository_tag(image)[0])
-    known = tuple(str(item["Id"]) for item in before if _is_from(item, repository))
-    until = time.time() + NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s
-    labels = {REPOSITORY: repository, BEFORE: " ".join(known), UNTIL: str(until)}
-    mark = Mark(_create(engine, uuid.uuid4().hex, labels), "", repository, known, until)
+    known = " ".join(str(item["Id"]) for item in before if _is_from(item, repository))
+
+    def mark(for_s: float) -> str:
+        labels = {REPOSITORY: repository, BEFORE: known, UNTIL: str(time.time() + for_s)}
+        return _create(engine, uuid.uuid4().hex, labels)
+
+    volume = mark(NUMBERS.docker_pull_timeout_s + NUMBERS.docker_timeout_s)
     try:
         yield
     except ExecutorError as error:
-        may_go_on = error.cause in (Cause.STOPPED, Cause.ENGINE_UNREACHABLE)
-        if not may_go_on and not any(map(mark.covers, listed(engine))):
-            _remove(engine, mark.volume)
+        with suppress(ExecutorError):  # without the engine, the first mark stays
+            mark(0 if error.cause in REFUSED else ENDING_S)
+            _remove(engine, volume)
+            forget_unused(engine)
         raise
-    _remove(engine, mark.volume)
+    _remove(engine, volume)
 
 
 def put(engine: Engine, image_id: str) -> None:

@@ -23,7 +23,7 @@ from workers.executors.docker.engine import Engine
 RECORD: Final = "brought"
 # The number of pulls of an image whose times are kept, to tell them from pulls by hand.
 PULLS_KEPT: Final = 20
-# What engines say in place of the repository of an image that has none.
+# Engines name these as the repository of an image that has none.
 NO_REPOSITORIES: Final = frozenset({"<none>", "moby-dangling"})
 
 
