@@ -47,7 +47,7 @@ from node.outside import OUTSIDE
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
-from workers.allocation.services import request_of
+from workers.allocation.request import request_of
 
 pytestmark = pytest.mark.django_db
 ID = "ab" * 32
