@@ -66,6 +66,13 @@ class Connection:
         assert self._task.cancelled() or self._task.result() is None
 
 
+class Endless(Played):
+    """A terminal that waits for as long as it is open."""
+
+    def read(self) -> Any:
+        return self.output.get()
+
+
 class Behind:
     """The log, terminals, files and results of an allocation. None of them ends by itself."""
 
@@ -79,8 +86,8 @@ class Behind:
             time.sleep(0.02)
 
     def open(self, key: Any, command: Any) -> Played:
-        terminal = Played()
-        terminal.output.put(("stdout", b'{"bytes": 100}\nfirst'))
+        terminal = Endless()
+        terminal.output.put(("stdout", b'{"bytes": 100, "changed": 0}\nfirst'))
         return terminal
 
     open_volume = open
