@@ -92,7 +92,7 @@ def test_an_image_with_a_name_serves_everybody(
     from_web = {"URL": "https://example.org/a.qcow2", "Checksum": f"sha256:{'ab' * 32}"}
     assert ask(node, alice, "image/add", Name="debian-12", **from_web)["State"] == "fetching"
     with pytest.raises(Refusal, match="has an image tiny already"):
-        ask(node, bob, "image/add", Name="tiny", **from_web)
+        ask(node, alice, "image/add", Name="tiny", **from_web)
     with pytest.raises(Refusal, match="either Bundle, or URL and Checksum"):
         ask(node, bob, "image/add", Name="other", URL="https://example.org/a.qcow2")
 

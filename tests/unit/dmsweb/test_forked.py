@@ -4,6 +4,7 @@ import os
 import resource
 from contextlib import ExitStack
 
+from capabilities.rules.version import RELEASE
 from tests.support import forked
 
 
@@ -17,4 +18,4 @@ def test_a_command_runs_though_this_process_has_more_files_open_than_select_take
         # A setting of its own gives this test a process of its own, whose socket has a high number.
         done = forked.run(("--version",), {**os.environ, "DMS_TEST_OF_FORKED": "1"}, timeout_s=60)
     assert (done.returncode, done.stderr) == (0, "")
-    assert "0.2" in done.stdout
+    assert done.stdout.strip() == RELEASE

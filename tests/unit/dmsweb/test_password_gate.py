@@ -229,9 +229,8 @@ def test_nothing_else_is(path):
 
 
 def test_the_gate_stands_in_the_sites_application():
-    from dmsweb.asgi import application
+    from dmsweb.asgi import site
 
-    site = application._application  # behind the choice between the site and services
     layers = [site.application_mapping["http"]]
     while hasattr(layers[-1], "_application"):
         layers.append(layers[-1]._application)

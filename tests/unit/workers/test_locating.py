@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.services.bid_terms import Bidder
-from deployments.bids.services.bidding import _location
+from deployments.bids.services.bidding import location_reasons
 from node.actors import invocation
 from node.capability.services import coordinates_of, place_of, source_of
 from node.machine.services.capacity import Fitting
@@ -101,12 +101,14 @@ def test_enough_observers_tell_where_it_is_and_bids_use_that(here, file, monkeyp
     node = located(monkeypatch, "9.9.9.9", 2)
     assert place_of(node) == {}
     assert "fewer than 3" in source_of(node)["detail"]
-    assert _location(node, "n", {"accept": [{"continent": "EU"}]})[0].available.startswith("unknown: fewer")
+    assert location_reasons(node, "n", {"accept": [{"continent": "EU"}]})[0].available.startswith(
+        "unknown: fewer"
+    )
     node = located(monkeypatch, "9.9.9.9", 3)
     assert place_of(node) == SWISS
     assert (source_of(node)["from"], source_of(node)["observers"]) == ("observed", 3)
-    assert not _location(node, "n", {"accept": [{"continent": "EU", "city": "Zürich"}]})
-    assert _location(node, "n", {"reject": [{"country": "CH"}]})
+    assert not location_reasons(node, "n", {"accept": [{"continent": "EU", "city": "Zürich"}]})
+    assert location_reasons(node, "n", {"reject": [{"country": "CH"}]})
     (event,) = NodeEvent.objects.filter(text__contains="public address")
     assert "Zürich" in event.text
 
