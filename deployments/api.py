@@ -146,7 +146,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         help_text="Sites and nodes that could not be told yet to stop their part of the deployment."
     )
     warnings = serializers.SerializerMethodField(
-        help_text="What follows from where its allocations are: path, line, column, message, hint."
+        help_text="Warnings about the places of its allocations: path, line, column, message, hint."
     )
 
     def get_warnings(self, row: Deployment) -> list[dict[str, Any]]:

@@ -18,7 +18,7 @@ class VolumeListRequest(Message):
 
 
 class Declared(Message):
-    """What declares an unnamed volume. It goes with its owner's last deployment of that name."""
+    """The declaration of an unnamed volume. The volume goes with its owner's last deployment of that name."""
 
     deployment: str = Field(alias="Deployment", description="Name of the deployments.")
     allocation: str = Field(alias="Allocation")

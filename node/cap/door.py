@@ -1,4 +1,4 @@
-"""What the door of this site decides about a DID, from all tokens that the DID is known to have."""
+"""Asks the door of this site about a DID, with all tokens that the DID is known to have."""
 
 from __future__ import annotations
 

@@ -31,12 +31,14 @@ NAMED_MAX = 5
 class Way(Message):
     """A way by which somebody still gets in."""
 
-    through: str = Field(alias="Through", description="Who gets in, and by what.")
+    through: str = Field(
+        alias="Through", description="The caller that gets in, and the right that lets it in."
+    )
     capabilities: list[str] = Field(default_factory=list, alias="Capabilities")
     command: str = Field(
         alias="Command", description="The command that closes this way, to run on this site."
     )
-    effect: str = Field(alias="Effect", description="What else the command does, also to work that runs.")
+    effect: str = Field(alias="Effect", description="Other effects of the command, also on work that runs.")
 
 
 class WaysLeft(Message):

@@ -13,7 +13,7 @@ class Migration(migrations.Migration):
             model_name="volume",
             name="allocation_name",
             field=models.CharField(
-                blank=True, help_text="Of an unnamed volume: the allocation that declares it.", max_length=255
+                blank=True, help_text="The allocation that declares an unnamed volume.", max_length=255
             ),
         ),
         migrations.AddField(
@@ -21,7 +21,7 @@ class Migration(migrations.Migration):
             name="deployment_key",
             field=models.CharField(
                 blank=True,
-                help_text="Of an unnamed volume: the id of the deployment that had it last.",
+                help_text="The id of the deployment that had an unnamed volume last.",
                 max_length=64,
             ),
         ),
@@ -30,13 +30,13 @@ class Migration(migrations.Migration):
             name="deployment_name",
             field=models.CharField(
                 blank=True,
-                help_text="Of an unnamed volume: the deployments that it belongs to.",
+                help_text="An unnamed volume belongs to the deployments of this name.",
                 max_length=200,
             ),
         ),
         migrations.AddField(
             model_name="volume",
             name="destination",
-            field=models.TextField(blank=True, help_text="Of an unnamed volume: the path that is declared."),
+            field=models.TextField(blank=True, help_text="The path at which an unnamed volume is declared."),
         ),
     ]

@@ -51,16 +51,16 @@ class Volume(Recorded):
     folder = models.CharField(max_length=64, help_text="The folder of the owner's volumes.")
     name = models.CharField(max_length=128)
     deployment_name = models.CharField(
-        max_length=200, blank=True, help_text="Of an unnamed volume: the deployments that it belongs to."
+        max_length=200, blank=True, help_text="An unnamed volume belongs to the deployments of this name."
     )
     allocation_name = models.CharField(
-        max_length=255, blank=True, help_text="Of an unnamed volume: the allocation that declares it."
+        max_length=255, blank=True, help_text="The allocation that declares an unnamed volume."
     )
-    destination = models.TextField(blank=True, help_text="Of an unnamed volume: the path that is declared.")
+    destination = models.TextField(blank=True, help_text="The path at which an unnamed volume is declared.")
     deployment_key = models.CharField(
         max_length=64,
         blank=True,
-        help_text="Of an unnamed volume: the id of the deployment that had it last.",
+        help_text="The id of the deployment that had an unnamed volume last.",
     )
     used_bytes = models.BigIntegerField(default=0, help_text="The size of its files, as last measured.")
     settled_bytes = models.BigIntegerField(

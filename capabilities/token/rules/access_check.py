@@ -105,7 +105,7 @@ def openings(
     kept: Sequence[str] = (),
 ) -> list[Opening]:
     """Return everything that by itself lets `who` invoke a path below one of `below`, and not below one of `kept`."""
-    # What a chain allows is the narrowest of its paths, so one of the paths that are written down.
+    # A chain allows the narrowest of its paths, so it is enough to try the paths that the tokens name.
     written = (path for token in (*held, *sent, *context.anchors.require) for path in token.capabilities)
     asked = [
         path

@@ -159,7 +159,7 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
     group=volume,
 )
 @click.argument("name")
-@click.option("--to", required=True, metavar="PERSON", help="Who gets it. The others begin with new ones.")
+@click.option("--to", required=True, metavar="PERSON", help="This person gets it; the others begin anew.")
 @click.option("--node", default="", metavar="NAME", help="Node of the volume.")
 @click.option("--as", "new_name", default="", metavar="NAME", help="Its name from now on.")
 @_NUMBER

@@ -74,7 +74,7 @@ class Driver:
         self._load()
         names = []
         for gpu in gpus:
-            # Of a slice, the engine gets the card that has it.
+            # A slice has no device file here, so the engine gets that of its card.
             card = {**gpu, "uuid": ""} if str(gpu.get("uuid")).startswith("MIG-") else gpu
             with suppress(ExecutorError):
                 names.append(f"nvidia{self._minor(card)}")

@@ -1,1 +1,1 @@
-"""What the start of a container takes over or brings along: the container before it, volumes, and limits."""
+"""Parts of a container's start: the container before it, its volumes, and its limits."""
