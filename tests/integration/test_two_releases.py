@@ -70,12 +70,11 @@ def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, 
     assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == FIRST)
 
 
+@pytest.mark.parametrize("release", [LAST], indirect=True, scope="module")  # files travel since 0.2.0
 @pytest.mark.parametrize("orchestrator", [0, 1])
 def test_a_folder_and_its_results_travel_between_releases(
-    bed: Bed, release: str, tmp_path: Path, orchestrator: int
+    bed: Bed, tmp_path: Path, orchestrator: int
 ) -> None:
-    if release == FIRST:
-        pytest.skip("files travel since 0.2.0")
     here, out = bed.sites[orchestrator], tmp_path / "out"
     (tmp_path / "source").write_text("text")
     command = ["run", "--cpu", "0.1", "--rm", "--upload", str(tmp_path), "--results", f"made:{out}"]
