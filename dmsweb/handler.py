@@ -10,9 +10,11 @@ It also checks the caller's right for as long as a response streams.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from typing import IO, Any
 from weakref import WeakKeyDictionary
 
@@ -68,11 +70,18 @@ class Handler(ASGIHandler):
 
     async def get_response_async(self, request: HttpRequest) -> HttpResponseBase:
         """Return the response to a request."""
-        return await sync_to_async(self._response, thread_sensitive=True)(request)
+        streams = ExitStack()
+        try:
+            return await sync_to_async(self._response, thread_sensitive=True)(request, streams)
+        except asyncio.CancelledError:
+            # The client has left, and Django closes only a response that it got. This runs after the view.
+            await sync_to_async(streams.close, thread_sensitive=True)()
+            raise
 
-    def _response(self, request: HttpRequest) -> HttpResponseBase:
+    def _response(self, request: HttpRequest, streams: ExitStack) -> HttpResponseBase:
         response = self.get_response(request)
         if isinstance(response, CheckedStream):
+            streams.callback(response.close)
             self._callers[response] = entrance_of(request)
         return response
 

@@ -155,7 +155,7 @@ class Followed:
     ) -> None:
         """`release` gives its place in a supply back."""
         self._chunks = chunks
-        # Nobody closes a response whose client has left while the view was still making it.
+        # Nobody closes a response that an error has kept from being returned.
         self._release = weakref.finalize(self, release)
         self._stopped = stopped
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="log")

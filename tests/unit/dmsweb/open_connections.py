@@ -23,7 +23,7 @@ class Connection:
     """A client that takes the first bytes of a response and then reads no more, or holds a WebSocket open."""
 
     def __init__(self, kind: str, path: str, headers: Headers, method: str = "GET") -> None:
-        self.begun, self.ended = asyncio.Event(), asyncio.Event()
+        self.begun, self.ended, self._left = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self.said: list[dict[str, Any]] = []
         self._inputs: asyncio.Queue[dict[str, Any]] = asyncio.Queue()
         self._socket, self._uploads = kind == "websocket", method == "POST"
@@ -52,18 +52,16 @@ class Connection:
             self.begun.set()
         elif message.get("more_body"):
             self.begun.set()
-            await asyncio.Event().wait()
+            await self._left.wait()
 
     async def close(self) -> None:
         """Leave, and wait until the application has cleaned up."""
         self._inputs.put_nowait(
             {"type": f"{'websocket' if self._socket else 'http'}.disconnect", "code": 1006}
         )
-        if not self._socket and not self._uploads:
-            await asyncio.wait([self._task], timeout=0.1)
-            self._task.cancel()  # a server wakes a `send` that waits for a client who has left
+        self._left.set()  # a server wakes a `send` that waits for a client who has left
         await asyncio.wait([self._task], timeout=PATIENCE_S)
-        assert self._task.cancelled() or self._task.result() is None
+        assert self._task.result() is None
 
 
 class Endless(Played):

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import threading
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
+from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any
 
@@ -14,11 +16,15 @@ from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 from django.utils import timezone
 
+from capabilities.models import Identity, Token
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import WebAddress
+from capabilities.services import grant
+from deployments.browse import answers
+from deployments.models import ExecSession, WebAddress
 from deployments.open.visits import address_of, visit_ask, visit_enter
 from deployments.outside import OUTSIDE
 from deployments.remote.services.grants import ensemble_ungrant
+from deployments.remote.volume import messages as stored
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
@@ -31,6 +37,7 @@ from node.actors.invocation import invoke
 from node.models import Peer
 from node.pages import live
 from node.peers import exclusions
+from node.volume.services import volume_mounted
 from tests.support.require import ROOT
 from tests.unit.dmsweb import test_streams_door as of_sites
 from tests.unit.dmsweb.open_connections import HTTP_PORT, SOCKET_PORT, Behind, Connection, Headers, serving
@@ -138,6 +145,7 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
     monkeypatch.setattr(live, "_publisher", lambda: SimpleNamespace(announce=announce))
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)
+    check_every(monkeypatch, 10 * PATIENCE_S)  # only an announcement ends a connection in time
     monkeypatch.setattr(OUTSIDE, "probe", None, raising=False)
     for name in ("logs", "terminals", "results"):
         monkeypatch.setattr(OUTSIDE, name, Behind(tmp_path / "results.tar"))
@@ -146,11 +154,23 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
         yield
 
 
-@pytest.fixture
-def often(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Check at short intervals, for ends that nobody announces."""
+def check_every(monkeypatch: pytest.MonkeyPatch, seconds: float) -> None:
+    numbers = replace(NUMBERS, socket_recheck_s=seconds, exec_recheck_s=seconds)
     for module in (watch, terminal):
-        monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, socket_recheck_s=0.1, exec_recheck_s=0.1))
+        monkeypatch.setattr(module, "NUMBERS", numbers)
+
+
+@pytest.fixture
+def often(played: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Check at short intervals, for ends that nobody announces."""
+    check_every(monkeypatch, 0.1)
+
+
+async def sessions_ended() -> None:
+    """Wait until the threads of the connections have stored the end of every session that has begun."""
+    async with asyncio.timeout(PATIENCE_S):
+        while await ExecSession.objects.filter(opened_at__isnull=False, ended_at=None).aexists():  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
 
 
 async def ended_by(ways: dict[str, Way], end: Callable[[], Any], expected: set[str]) -> set[str]:
@@ -163,10 +183,11 @@ async def ended_by(ways: dict[str, Way], end: Callable[[], Any], expected: set[s
             assert opened[name].begun.is_set(), (name, opened[name].said)
         assert await ended_within(opened, set(opened), 0.3) == set()
         await sync_to_async(end)()
-        await ended_within(opened, expected, NUMBERS.exec_recheck_s - 1)
+        await ended_within(opened, expected, PATIENCE_S)
         return await ended_within(opened, set(opened), 0.3)
     finally:
         await asyncio.gather(*(one.close() for one in opened.values()))
+        await sessions_ended()
 
 
 async def ended_within(opened: dict[str, Connection], names: set[str], seconds: float) -> set[str]:
@@ -202,12 +223,24 @@ async def test_a_logout_ends_every_connection_of_the_login(people: Any) -> None:
     assert await ended_by(ways, lambda: site.browser.post("/logout/"), set(ways)) == set(ways)
 
 
-async def test_the_end_of_a_share_with_a_person_ends_their_connections(people: Any) -> None:
+@pytest.mark.parametrize(
+    ("who", "verb", "more"), [("bob", "share", {"With": "charlie"}), ("charlie", "share/leave", {})]
+)
+async def test_the_end_of_a_share_with_a_person_ends_their_connections(
+    people: Any, who: str, verb: str, more: dict[str, str]
+) -> None:
     site = await sync_to_async(Site)(people)
     ways = {name: way for name, way in (await sync_to_async(site.ways)()).items() if "volume" not in name}
     await sync_to_async(lambda: (site.share("charlie", "use"), site.share(TEAM)))()
     expected = OF_THE_SHARE & ways.keys()
-    assert await ended_by(ways, lambda: site.share("charlie"), expected) == expected
+    assert (
+        await ended_by(
+            ways,
+            lambda: site.ask(who, f"/dms/node/deployment/{verb}", ID=site.deployment.pk, **more),
+            expected,
+        )
+        == expected
+    )
 
 
 async def test_a_token_that_expires_ends_its_connections(people: Any, often: None) -> None:
@@ -236,12 +269,23 @@ async def test_visitors_without_a_login_leave_with_the_publication(
     assert not any(http.POOL._idle.values())
 
 
+def volume_ticket(people: Any, site: Identity) -> str:
+    """Return the path of the socket for the files of a volume that another site has here."""
+    grant(people.node.identity, site.did, [stored.FILES], timedelta(days=1))
+    volume_mounted(people.node, owner=site, folder="f", name="data", now=timezone.now())
+    asked = {"Peer": people.node.peer_id, "Name": "data", "Files": "read", "Command": ["/a"]}
+    caller = Identity.objects.get(pk=site.pk)
+    return str(invoke(identity=caller, path=stored.FILES, payload=asked, source="peer").path)
+
+
 @pytest.mark.parametrize("how", ["grant ended", "blocked"])
 async def test_another_site_loses_its_connections_with_its_right(people: Any, often: None, how: str) -> None:
     site, row = await sync_to_async(of_sites.provided)(people)
     shell = await sync_to_async(of_sites.ask)(site, row, "exec", Command=["sh"])
     port = await sync_to_async(of_sites.ask)(site, row, "open", Port=HTTP_PORT)
+    files = await sync_to_async(volume_ticket)(people, site)
     ways = {
+        "volume": ("websocket", files, {}),
         "terminal": ("websocket", shell["Path"], {}),
         "port": ("websocket", port["Path"], {"authorization": f"Ticket {port['Ticket']}"}),
     }
@@ -252,8 +296,35 @@ async def test_another_site_loses_its_connections_with_its_right(people: Any, of
             exclusions.forget()
         else:
             ensemble_ungrant(site.did, row.deployment_id)
+            invoke(
+                identity=people.identity("alice"),
+                path="/dms/cap/revoke",
+                payload={"ID": Token.objects.latest("pk").pk},
+                source="rest",
+            )
 
     assert await ended_by(ways, end, set(ways)) == set(ways)
+
+
+@pytest.mark.parametrize("name", ["file", "volume file"])
+async def test_a_download_ends_its_session_if_the_client_leaves_before_the_response(
+    people: Any, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    way = (await sync_to_async(lambda: Site(people).ways())())[name]
+    made, reached, left, answer = [], threading.Event(), threading.Event(), answers._answer
+
+    def late(*arguments: Any) -> Any:
+        made.append(answer(*arguments))  # this reference keeps the garbage collector from ending the session
+        reached.set()
+        left.wait(PATIENCE_S)
+        return made[0]
+
+    monkeypatch.setattr(answers, "_answer", late)
+    connection = Connection(*way)
+    assert await asyncio.to_thread(reached.wait, PATIENCE_S)
+    asyncio.get_running_loop().call_later(0.2, left.set)
+    await connection.close()
+    await sessions_ended()
 
 
 async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
