@@ -20,6 +20,13 @@ from dmsweb.home import Home
 GRACE_S = 3
 TICK_S = 1.0
 FILES = 65_536
+# What uvicorn reports as faults, though they are none here.
+HARMLESS = (
+    # A server may ignore the offer, and some clients make it with every request.
+    "Unsupported upgrade request.",
+    # ASGI has no other way to break a response off, as the site does when a right ends or a service fails.
+    "ASGI callable returned without completing response.",
+)
 
 
 class Server(uvicorn.Server):
@@ -72,8 +79,7 @@ def main() -> None:
         timeout_keep_alive=int(NUMBERS.peer_connection_kept_s * 2),
         timeout_graceful_shutdown=GRACE_S,
     )
-    # Every request of such a client would cause this warning, though a server may ignore the offer.
-    logging.getLogger("uvicorn.error").addFilter(lambda record: record.msg != "Unsupported upgrade request.")
+    logging.getLogger("uvicorn.error").addFilter(lambda record: record.msg not in HARMLESS)
     if tls_self():
         home = Home.from_environment()
         config.ssl_keyfile = home.path("tls", "key.pem")

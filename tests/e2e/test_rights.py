@@ -36,6 +36,8 @@ def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deploymen
             assert b"does not accept the token" in command.communicate(timeout=60)[1]
         finally:
             command.kill()
+    log = (site.home / "log" / "web.log").read_text()
+    assert "is broken off" in log and "without completing" not in log
     shut_down(site, deployment)
 
 
