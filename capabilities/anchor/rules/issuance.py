@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from typing import Literal
 
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import Signer
+from capabilities.rules.numbers import NUMBERS
 from capabilities.token.rules.chains import allow_delegation, anchored, delegation_flaws
 from capabilities.token.rules.token_format import Token, TokenFault, TokenList, issue, revoke
 
@@ -171,7 +173,7 @@ class TokenIssuer:
                     depth=1,
                 )
             )
-        return TokenList(tuple(issued)).encode()
+        return _fitting(issued, target_did)
 
     def provide_broadcast(
         self, key: Signer, *, own_id: str, topic: str, expires_ns: int, capabilities: Iterable[str]
@@ -181,7 +183,7 @@ class TokenIssuer:
         if not capabilities:
             raise TokenFault("not_authorized", "no capabilities", check="provide")
         issued = self._all(key, self._provided(), "broadcast", own_id, "", (topic,), expires_ns, capabilities)
-        return TokenList(tuple(issued)).encode()
+        return _fitting(issued)
 
     def _all(
         self,
@@ -248,3 +250,25 @@ class TokenIssuer:
             chain=parent,
         )
         return (token,)
+
+
+def _fitting(tokens: Sequence[Token], target_did: str = "") -> bytes:
+    """Encode as many of the tokens as a receiver reads: it ignores all of a list that is too long.
+
+    Self-signed tokens stay first, then those that rest on the target's word. Of the others, every set of issuers gets
+    one before any gets a second, because the sender does not know whom the receiver trusts.
+    """
+    blob = TokenList(tuple(tokens)).encode()
+    excess = len(blob) - NUMBERS.consumed_tokens_max_bytes
+    if excess <= 0:
+        return blob
+    turns: Counter[frozenset[str]] = Counter()
+    ranks = {}
+    for token in reversed(tokens):  # a later token may replace one that its issuer has revoked
+        issuers = frozenset(token.issuers)
+        turns[issuers] += 1
+        ranks[token.key] = (token.chain is not None, target_did not in issuers, turns[issuers])
+    kept = sorted(tokens, key=lambda token: ranks[token.key])
+    while excess > 0 and kept[-1].chain is not None:
+        excess -= len(kept.pop().text().encode()) + len(",")
+    return TokenList(tuple(kept)).encode()

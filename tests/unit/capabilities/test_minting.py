@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 
 from capabilities.anchor.rules.context import CapabilityContext
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.token.rules.token_format import issue
 from capabilities.token.rules.tokens import TokenFault, TokenList, verify
 from tests.unit.capabilities.people import DIDS, KEYS, LATER, NOW, SECOND, token
 
@@ -117,6 +119,36 @@ def test_a_broadcast() -> None:
     hearer.require_broadcast(DIDS["actor"], "/nunet/hello", ["/broadcast/hello"], NOW)
     with pytest.raises(TokenFault):
         hearer.require_broadcast(DIDS["actor"], "/nunet/other", ["/broadcast/hello"], NOW)
+
+
+@pytest.mark.parametrize("useful", ["node", "unit"])
+def test_a_message_has_no_more_tokens_than_its_receiver_reads(useful: str) -> None:
+    """The only token that counts comes last: from the receiver itself, or from the issuer whom it trusts."""
+    keys = [PrivateKey.generate() for _ in range(40)] if useful == "node" else [KEYS["org"]] * 40
+    others = [
+        issue(key, action="delegate", subject=DIDS["bob"], capabilities=["/dms"], expires_ns=LATER)
+        for key in keys
+    ]
+    callee = CapabilityContext(DIDS["node"], require=[token("node", "unit", "/dms")])
+    blob = bob(provide=[*others, token(useful, "bob", "/dms")]).provide(
+        KEYS["bob"],
+        target_did=DIDS["node"],
+        own_id=DIDS["actor"],
+        target_id=DIDS["nodeid"],
+        expires_ns=SOON,
+        invoke=["/dms/x"],
+        delegate=["/reply"],
+    )
+    assert callee.admit(DIDS["bob"], DIDS["actor"], DIDS["nodeid"], ["/dms/x"], blob, NOW).allowed
+    assert {item.action for item in TokenList.parse(blob).tokens if not item.chain} == {"invoke", "delegate"}
+
+
+def test_a_broadcast_has_no_more_tokens_than_its_hearers_read() -> None:
+    sender = bob(provide=[token("org", "bob", "/broadcast", topics=["/t"]) for _ in range(40)])
+    blob = sender.provide_broadcast(
+        KEYS["bob"], own_id=DIDS["actor"], topic="/t", expires_ns=SOON, capabilities=["/broadcast"]
+    )
+    assert 2 < len(TokenList.parse(blob).tokens) < 40
 
 
 def test_nothing_to_provide() -> None:
