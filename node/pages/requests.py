@@ -36,7 +36,8 @@ def invoke(
 def done_told(request: HttpRequest, done: str, answer: Mapping[str, Any]) -> None:
     """Say on the next page that something is done; as a warning if the answer lists ways that stay open."""
     if ways := answer.get("Ways"):
-        messages.warning(request, render_to_string("capabilities/ways.html", {"done": done, "ways": ways}))
+        shown = {"done": done.removesuffix("."), "ways": ways}
+        messages.warning(request, render_to_string("capabilities/ways.html", shown))
     else:
         messages.success(request, done)
 

@@ -243,8 +243,7 @@ def _peer_done(
     request: HttpRequest, peer: Peer, path: str, payload: dict[str, Any], said: str
 ) -> HttpResponse:
     with refusals_told(request):
-        invoke(request, path, payload)
-        messages.success(request, said)
+        done_told(request, said, invoke(request, path, payload))
     return redirect("peer", pk=peer.pk)
 
 

@@ -140,6 +140,15 @@ def test_a_block_names_the_keys_that_the_site_lets_in(here: House, command: Dms)
     assert not lets_in(here, friend, passed_on)
 
 
+def test_a_block_on_the_page_of_a_site_names_the_ways_that_stay_open(people) -> None:
+    other = Other()
+    peer_learn(other.record(), Peer.Via.JOINED)
+    grant(people.node.identity, other.did, ["/test"], timedelta(days=1))
+    page = people.client("alice").post(f"/peers/{Peer.objects.get().pk}/block/", follow=True).content.decode()
+    forget()
+    assert "it gets none. Still open: 1 way" in page and f'data-copy="./dms peers end {other.did}"' in page
+
+
 def test_a_lower_role_names_the_grants_that_go_beyond_it(here: House, command: Dms) -> None:
     role_assign(here.person.user, "deployer")
     granted(here, here.person.did, "/dms/node/deployment/list")  # a viewer may do that, too
