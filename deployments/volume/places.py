@@ -20,9 +20,10 @@ from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment, Share
+from deployments.remote.volume.selectors import name_of
 from deployments.rules import states
 from deployments.services.timeline import record
-from deployments.volume.services import is_named, unfinished_called
+from deployments.volume.services import unfinished_called
 from node.models import Node, Peer, Volume
 from node.workers.selectors import is_lost
 
@@ -100,7 +101,7 @@ def shown(volume: Volume) -> str:
 def names_mounted(ensemble: Ensemble, node: str) -> set[str]:
     """Return the names of the volumes that an ensemble node mounts."""
     allocations = [ensemble.allocations[name] for name in ensemble.nodes[node].allocations]
-    return {volume.src for one in allocations for volume in one.volumes if is_named(volume)}
+    return {name for one in allocations for volume in one.volumes if (name := name_of(volume))}
 
 
 def places_of(owner: Identity, ensemble: Ensemble, called: str, key: str = "") -> dict[str, Place]:

@@ -74,7 +74,7 @@ def as_stored(
     expected: dict[str, list[str]] = {}
 
     def stored(volume: VolumeSpec, node: Node) -> VolumeSpec:
-        name = _name_of(volume)
+        name = name_of(volume)
         if not name:
             return volume
         if there := known.get((node.pk, name)):
@@ -98,7 +98,7 @@ def as_stored(
     return replace(part, allocations=allocations), expected
 
 
-def _name_of(volume: VolumeSpec) -> str:
+def name_of(volume: VolumeSpec) -> str:
     """Return the name of a volume, empty for a folder of the machine.
 
     A provider takes a path into this site's folder as a name. That must not lead to the volume of another person.

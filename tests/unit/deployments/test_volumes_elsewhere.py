@@ -12,21 +12,24 @@ from hypothesis import strategies as st
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from capabilities.services import grant, identity_for_peer
 from deployments.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.models import Deployment, Share
 from deployments.nodes.services.redeploy import shares_watch
+from deployments.remote.volume import messages
 from deployments.remote.volume.messages import StoredVolume
 from deployments.remote.volume.selectors import demand_stored
 from deployments.remote.volume.services import volume_assign, volumes_compare
 from deployments.services.advance import deployment_advance
 from deployments.volume.removal import volume_delete
+from node.actors.invocation import invoke
 from node.models import Peer, Volume
 from node.peers.rules.delivery import Unreachable
 from node.volume.people import folder_name, name_parts, name_with_key, person_key
 from node.volume.services import volume_mounted
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import Provider, again, bids_in, running, submitted, take_work
-from tests.unit.node.doorway import House
+from tests.unit.node.doorway import House, Sender
 
 across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
@@ -68,6 +71,33 @@ def test_a_path_into_the_folder_of_the_site_leads_to_ones_own(
 ) -> None:
     running(here, there, **mounting(f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/data"))
     assert sent(there) == stored
+
+
+@across
+@pytest.mark.parametrize("in_folder", [False, True])
+def test_the_stored_name_of_another_person_leads_to_ones_own(
+    here: House, there: Provider, stored: str, in_folder: bool
+) -> None:
+    theirs = name_with_key("data", person_key(here.person.did, there.other.did))
+    folder = f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/./" if in_folder else ""
+    running(here, there, **mounting(folder + theirs))
+    assert name_parts(sent(there)) == (theirs, name_parts(stored)[1])
+
+
+@across
+def test_a_path_does_not_mount_a_volume_that_several_people_used(
+    here: House, there: Provider, stored: str
+) -> None:
+    running(here, there, **mounting())
+    take_work(here)
+    Volume.objects.update(stored_as="data", disputed=True)
+    path = f"/srv/dms/work/volumes/{folder_name(here.node.identity.did)}/data"
+    for spec in ({}, {"peer": there.peer_id}):
+        with pytest.raises(Refusal, match="is a path of the host"):
+            submitted(here, **mounting(path), metadata={"name": "refused"}, spec=spec)
+    Volume.objects.update(disputed=False)
+    running(here, there, **mounting(path), metadata={"name": "next"})
+    assert sent(there) == "data"
 
 
 @across
@@ -174,3 +204,25 @@ def test_a_provider_refuses_a_commit_without_the_volume_of_that_site() -> None:
     demand_stored(site, {node.peer_id: ["data"]})
     with pytest.raises(Refusal, match="volume delete data"):
         demand_stored(other, {node.peer_id: ["data"]})
+
+
+@across
+def test_a_site_lists_browses_and_deletes_only_its_own_volumes(here: House) -> None:
+    site, other = (identity_for_peer(Sender().did) for _ in range(2))
+    for owner in (site, other, here.person):
+        grant(here.node.identity, owner.did, ["/dms/deployment"], timedelta(days=1))
+        volume_mounted(
+            here.node, owner=owner, folder=folder_name(owner.did), name=f"v{owner.pk}", now=timezone.now()
+        )
+
+    def ask(path: str, **payload: Any) -> dict[str, Any]:
+        return invoke(identity=site, path=path, payload=payload, source="peer", node=here.node).wire()
+
+    assert [one["Name"] for one in ask(messages.LIST)["Volumes"]] == [f"v{site.pk}"]
+    for path, more in ((messages.FILES, {"Files": "look", "Command": ["/"]}), (messages.DELETE, {})):
+        for owner in (other, here.person):
+            with pytest.raises(Refusal) as refusal:
+                ask(path, Peer=here.node.peer_id, Name=f"v{owner.pk}", **more)
+            assert refusal.value.code == "not_found"
+        ask(path, Peer=here.node.peer_id, Name=f"v{site.pk}", **more)
+    assert [row.owner for row in Volume.objects.filter(delete_wanted=True)] == [site]
