@@ -103,12 +103,9 @@ def _find(rows: QuerySet[Image], name: str) -> Image:
 
 
 def _in_use(row: Image, users: Users) -> Refusal:
-    names = [*users.allocations, *(f"the container {name}" for name in users.containers)][:SHOWN]
-    if users.others:
-        names.append(f"{users.others} other{'s' if users.others > 1 else ''}")
     return Refusal(
         "image_used",
-        f"image {row} is used by {', '.join(names)}",
+        f"image {row} is used by {users.named(SHOWN)}",
         status=409,
         hint="shut down the deployment or remove the container that uses it first",
         reasons=tuple(

@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import sees_all
 from deployments.browse.rules import path_checked
+from deployments.image.selectors import Users
 from deployments.outside import Command
 from deployments.remote.volume import services as elsewhere
 from deployments.volume import removal
@@ -31,8 +32,8 @@ from deployments.volume.selectors import (
     FILES,
     demand_on_volume,
     disk_quota,
-    mounted_by,
     mounts_of,
+    users_seen,
     volumes_visible_to,
 )
 from deployments.volume.tickets import files_ticket
@@ -51,7 +52,7 @@ def volume_list(call: Call, request: VolumeListRequest) -> VolumeListResponse:
         rows = rows.filter(node=_node(request.node))
     sizes = list(rows.values_list("used_bytes", flat=True))
     page = list(rows.order_by("-used_bytes", "name", "pk")[request.offset : request.offset + request.limit])
-    users = mounted_by(page)
+    users = users_seen(page, call.invoker)
     items = [_item(row, users[row.pk]) for row in page]
     return VolumeListResponse(volumes=items, total=len(sizes), used_bytes=sum(sizes))
 
@@ -60,10 +61,10 @@ def volume_list(call: Call, request: VolumeListRequest) -> VolumeListResponse:
 def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
     """Show a volume: its size, its last use, its owner's quota, and the allocations that mount it."""
     row = _find(call, request)
-    mounts = mounts_of(row)
+    users = users_seen([row], call.invoker)[row.pk]
     used, limit = disk_quota(row.owner)
     return VolumeInfoResponse(
-        **_item(row, [mount.allocation_id for mount in mounts]).model_dump(),
+        **_item(row, users).model_dump(),
         mounts=[
             VolumeMount(
                 allocation=mount.allocation_id,
@@ -74,7 +75,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
                 written_bytes=mount.written_bytes,
                 limit_bytes=mount.limit_bytes,
             )
-            for mount in mounts
+            for mount in mounts_of(row, users.allocations)
         ],
         quota_used_bytes=used,
         quota_bytes=limit,
@@ -86,7 +87,7 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
     row = _find(call, request)
     demand_on_volume(call.invoker, row, call.path)
-    removal.volume_delete(row)
+    removal.volume_delete(row, call.invoker)
     return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
 
 
@@ -125,7 +126,7 @@ def volume_assign(call: Call, request: VolumeAssignRequest) -> VolumeItem:
             hint=f"name its node or its id: {DMS} volume assign NAME --to PERSON --node NODE",
         )
     row = elsewhere.volume_assign(*places.pop(), owner, request.new_name or request.name)
-    return _item(row, mounted_by([row])[row.pk])
+    return _item(row, users_seen([row], call.invoker)[row.pk])
 
 
 def _node(text: str) -> Node:
@@ -158,7 +159,7 @@ def _find(call: Call, request: VolumeInfoRequest) -> Volume:
     return found[0]
 
 
-def _item(row: Volume, users: list[str]) -> VolumeItem:
+def _item(row: Volume, users: Users) -> VolumeItem:
     declared = Declared(deployment=row.deployment_name, allocation=row.allocation_name, path=row.destination)
     return VolumeItem(
         id=row.pk,
@@ -175,5 +176,6 @@ def _item(row: Volume, users: list[str]) -> VolumeItem:
         measured_at=row.measured_at.isoformat() if row.measured_at else None,
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,
         created_at=row.created_at.isoformat(),
-        mounted_by=users,
+        mounted_by=users.allocations,
+        others=users.others,
     )

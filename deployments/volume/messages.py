@@ -49,6 +49,9 @@ class VolumeItem(Message):
     mounted_by: list[str] = Field(
         alias="MountedBy", description="Ids of the allocations that mount it, or wait to."
     )
+    others: int = Field(
+        0, alias="Others", description="The number of further ones, which the caller may not see."
+    )
 
 
 class VolumeListResponse(Message):

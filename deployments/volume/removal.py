@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.image.selectors import Users
 from deployments.remote.volume.selectors import only_listed
-from deployments.volume.selectors import mounted_by
+from deployments.volume.selectors import users_seen
 from node.machine.signals import freed
 from node.models import Volume
 from node.selectors import host_node
@@ -19,10 +21,11 @@ TAKE_AWAY: Final = "workers.tasks.execute.disks"
 SHOWN: Final = 10
 
 
-def volume_delete(row: Volume) -> None:
+def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     """Delete a volume; a worker removes its files. Raise Refusal while it is in use, or if its site cannot do it.
 
     A volume whose files are gone is never in use: its deletion lets what waits for it begin with an empty one.
+    The refusal names only allocations that `asker` may see.
     """
     node = row.node
     if why := only_listed(node):
@@ -33,16 +36,17 @@ def volume_delete(row: Volume) -> None:
         return
     # Each person who used a disputed volume has a row of it.
     rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
-    users = [] if row.missing_at else [key for keys in mounted_by(rows).values() for key in keys]
+    found = [] if row.missing_at else list(users_seen(rows, asker).values())
+    users = Users([key for one in found for key in one.allocations], others=sum(one.others for one in found))
     if users or not all(map(volume_delete_ask, rows)):
         raise Refusal(
             "volume_mounted",
-            f"volume {row.name} is mounted by {', '.join(users[:SHOWN]) or 'an allocation that has just begun'}",
+            f"volume {row.name} is mounted by {users.named(SHOWN) or 'an allocation that has just begun'}",
             status=409,
             hint="first shut down the deployment that mounts it, or that waits to",
             reasons=tuple(
                 Reason("mounted", f"{name} mounts it", name, hint=f"{DMS} shutdown {name[:8]}")
-                for name in users[:SHOWN]
+                for name in users.allocations[:SHOWN]
             ),
         )
     if node.site:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,9 +16,11 @@ from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
 from deployments.ensemble.members.container import bundles_of
 from deployments.files.rules.bundle import FILES_VOLUME
+from deployments.image.selectors import Users
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
 from deployments.rules import states
+from deployments.selectors import visible_to
 from deployments.sharing.selectors import team_share_lacks
 from deployments.waiting import Unplaced, unplaced
 from node.models import Volume
@@ -56,7 +58,9 @@ def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     last = Allocation.objects.select_related("deployment").filter(pk=volume.last_allocation).first()
     if last is None:
         return f"it belongs to {volume.owner}"
-    if all(item.get("read_only") for item in last.spec.get("volume", ()) if volume_name(item) == volume.name):
+    # An unnamed volume is always writable, and only the node that has it lists it among the allocation's volumes.
+    items = _items_for(volume, last.spec)
+    if all(item.get("read_only") for item in items) and (items or not volume.deployment_name):
         return f"{last.deployment.name} mounts it read-only"
     return team_share_lacks(identity, last.deployment, path)
 
@@ -116,6 +120,19 @@ def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
     return found
 
 
+def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int, Users]:
+    """Return what mounts each volume or waits to, as far as `identity` may see it. Without one, all are counted."""
+    found = mounted_by(volumes)
+    wanted = {_deployment_of(key) for keys in found.values() for key in keys}
+    seen = set(visible_to(identity).filter(pk__in=wanted).values_list("pk", flat=True)) if identity else ()
+    shown = {pk: [key for key in keys if _deployment_of(key) in seen] for pk, keys in found.items()}
+    return {pk: Users(allocations=keys, others=len(found[pk]) - len(keys)) for pk, keys in shown.items()}
+
+
+def _deployment_of(allocation_id: str) -> str:
+    return allocation_id.partition("_")[0]
+
+
 def _waits_for(one: Unplaced, volume: Volume) -> bool:
     if one.owner_id != volume.owner_id:
         return False
@@ -152,11 +169,11 @@ class Mounted:
     limit_bytes: int
 
 
-def mounts_of(volume: Volume) -> list[Mounted]:
-    """Return how unfinished allocations mount a volume, and how those that wait for a place will."""
-    rows = Allocation.objects.filter(pk__in=mounted_by([volume])[volume.pk]).order_by("pk")
+def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
+    """Return how the allocations with these ids mount a volume, or will if they wait for a place."""
+    rows = Allocation.objects.filter(pk__in=keys).order_by("pk")
     placed = rows.values_list("pk", "deployment_id", "deployment__name", "spec")
-    waiting = [one for one in unplaced([volume.owner_id or 0]) if _waits_for(one, volume)]
+    waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
     users = [(*row, False) for row in placed]
     users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
     declared = [{"mount_destination": volume.destination}] if volume.deployment_name else []

@@ -13,7 +13,7 @@ from capabilities.models import Identity
 from capabilities.services import sees_all
 from deployments.pages.stored import stored_page
 from deployments.remote.volume.selectors import only_listed
-from deployments.volume.selectors import disk_quota, mounted_by, mounts_of, volume_refused, volumes_visible_to
+from deployments.volume.selectors import disk_quota, mounts_of, users_seen, volume_refused, volumes_visible_to
 from node.actors import invocation
 from node.models import Volume
 from node.pages.requests import demand, invoke, refusals_told
@@ -46,7 +46,7 @@ def volume_list(request: HttpRequest) -> HttpResponse:
         first="-size",
     )
     rows = list(listing.page.object_list)
-    users = mounted_by(rows)
+    users = users_seen(rows, identity)
     quotas = {owner: disk_quota(owner) for owner in {row.owner for row in rows}}
     context = {
         "listing": listing,
@@ -64,9 +64,11 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
     identity = identity_of(request)
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     listed, decides = only_listed(volume.node), sees_all(identity) and invocation.may(identity, ASSIGN)
+    users = users_seen([volume], identity)[volume.pk]
     context = {
         "volume": volume,
-        "mounts": mounts_of(volume),
+        "users": users,
+        "mounts": mounts_of(volume, users.allocations),
         "quota": disk_quota(volume.owner),
         "may_delete": invocation.may(identity, DELETE) and not listed and (decides or not volume.disputed),
         "may_files": volume_refused(identity, volume.pk) is None and not listed and not volume.missing_at,

@@ -40,7 +40,7 @@ def stored_list(call: Call, request: messages.StoredListRequest) -> messages.Sto
 @behavior(messages.DELETE, request=messages.StoredName, response=Done, changes=True)
 def stored_delete(call: Call, request: messages.StoredName) -> Done:
     """Delete a volume of the calling site with all its files. The request is refused while a job mounts it."""
-    volume_delete(_found(call, request))
+    volume_delete(_found(call, request), call.invoker)
     return Done(ok=True)
 
 

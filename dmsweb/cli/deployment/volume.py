@@ -28,6 +28,11 @@ def _owner(item: Mapping[str, Any]) -> str:
     return str(item["OwnerName"] or "unknown") + (" (and others)" if item.get("Disputed") else "")
 
 
+def _others(item: Mapping[str, Any]) -> list[str]:
+    count = item.get("Others", 0)
+    return [f"{count} other{'s' if count > 1 else ''}"] if count else []
+
+
 @verb(
     "list",
     help="List volumes, the largest first, with their owners and the allocations that mount them.",
@@ -46,7 +51,7 @@ def listing(session: Session, node: str) -> None:
                 item["Node"],
                 _owner(item),
                 item["Team"],
-                ", ".join(name[:8] + name[64:] for name in item["MountedBy"]) or "-",
+                ", ".join([*(name[:8] + name[64:] for name in item["MountedBy"]), *_others(item)]) or "-",
                 str(item.get("ID", "")),
             ]
             for item in answer["Volumes"]
@@ -119,10 +124,12 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
         if unnamed := answer.get("Unnamed"):
             goes = f"goes with the last deployment called {unnamed['Deployment']}"
             rows.insert(1, ("unnamed", f"{unnamed['Path']} of {unnamed['Allocation']}; {goes}"))
+        rows += [("mounted by", f"{text} that you may not see") for text in _others(answer)]
         for title, text in rows:
             out.line(f"{title + ':':20} {text}")
         if not answer["Mounts"]:
-            out.line("no unfinished deployment mounts it")
+            if not answer.get("Others"):
+                out.line("no unfinished deployment mounts it")
             return
         out.line()
         mounts = [

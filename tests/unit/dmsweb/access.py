@@ -17,8 +17,10 @@ MANAGE = f"{TEAM_MANAGE} manage"
 USE = f"{TEAM_USE} manage use"
 SEE = f"{TEAM_SEE} manage use see"
 RECIPIENT = "manage use see"
+# The audit log shows a person that they have left a share.
+ACTED = f"{OWNER} left"
 # It has a name or an id, but none of a deployment, a volume or an image.
-UNRELATED = f"{SEE} ended stranger"
+UNRELATED = f"{SEE} ended left stranger"
 
 
 def _lines(text: str) -> dict[str, str]:
@@ -226,8 +228,9 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
-OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/audit/ api/v1/reservations/ api/v1/secrets/
-OWNER: api/v1/secrets/(?P<pk>[/.]+)/ audit/ secrets/
+OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
+OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
+ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add

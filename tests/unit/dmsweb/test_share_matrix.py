@@ -1,13 +1,14 @@
 """The access matrix of shares: every behavior and route against a deployment, its volume, its image and its address.
 
 The owner tries everything. Whatever names one of these things, or shows it in its answer, needs a line in `SHARED`, and
-is then tried by a stranger, at each level of a share, after a share has ended, and with a disabled account.
+is then tried by a stranger, at each level of a share, after a share was ended or left, and with a disabled account.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,27 +17,31 @@ from django.test import Client
 from django.utils import timezone
 
 from capabilities.models import AuditEntry
+from capabilities.services import identity_for_peer
 from deployments.models import Allocation
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
 from deployments.services.advance import deployment_advance
 from deployments.sharing.rules import PATHS, Level
+from deployments.vm.models import VmImage
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create
 from node.actors import invocation
 from node.actors.registry import REGISTRY
-from node.models import Image
+from node.models import Image, Node, Volume
+from node.volume.people import name_with_key
 from node.volume.services import volume_mounted
 from tests.unit.deployments import world
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SHARED
 from tests.unit.dmsweb.test_access_matrix import Scene, path_of, routes, undone
+from tests.unit.node.doorway import Sender
 
 pytestmark = [pytest.mark.sqlite, pytest.mark.django_db(databases="__all__")]
 # The name of the deployment, and of its volume, its image, its address and a secret.
 NAME = "marker"
 TEAM = "lab/team"
-RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "disabled")
+RELATIONS = ("stranger", *Level, *(f"team-{level}" for level in Level), "ended", "left", "disabled")
 # Members of requests that can name the things of the scene.
 NAMING = {"ID", "EnsembleID", "AllocName", "ExecutionID", "Deployment", "Name"}
 
@@ -105,11 +110,14 @@ class Things:
                     self.share(name)
             if relation == "disabled":
                 user_switch(User.objects.get(username="charlie"), active=False)
+        elif relation == "left":
+            self.share("charlie", "manage")
+            self.ask("charlie", "/dms/node/deployment/share/leave", ID=self.deployment.pk)
         elif relation != "stranger":
             self.share(TEAM if "-" in relation else "charlie", relation.removeprefix("team-"))
 
-    def reaches(self, who: str, probe: Probe) -> bool:
-        """Say whether the person gets through to what the probe names, or sees something of the scene."""
+    def answer(self, who: str, probe: Probe) -> tuple[Any, bool]:
+        """Return the answer to the person's probe, and whether the audit log has a refusal of it."""
         client = self.clients[who][probe.path.startswith("/api/")]
         cookies, before = copy.deepcopy(client.cookies), AuditEntry.objects.count()
         with undone():
@@ -118,6 +126,11 @@ class Things:
             told = AuditEntry.objects.order_by("pk")[before:]
             refused = any(entry.reason.startswith(("not_authorized", "not_found")) for entry in told)
         client.cookies = cookies
+        return answer, refused
+
+    def reaches(self, who: str, probe: Probe) -> bool:
+        """Say whether the person gets through to what the probe names, or sees something of the scene."""
+        answer, refused = self.answer(who, probe)
         if not probe.names:
             return NAME.encode() in answer.content or self.deployment.pk[:8].encode() in answer.content
         to_login = answer.get("Location", "").startswith("/login/")
@@ -176,7 +189,11 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
 
 @pytest.mark.parametrize("probes_of", [behavior_probes, route_probes])
 def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Callable[..., Any]) -> None:
-    every: dict[str, Probe] = probes_of(things)
+    assert against_the_lines(things, probes_of(things)) == {}, "say in SHARED who may"
+
+
+def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[str]]:
+    """Return who gets through with each probe whose line in `SHARED` says otherwise."""
     found = {key: {"owner"} if things.reaches("bob", probe) else set() for key, probe in every.items()}
     probes = {key: probe for key, probe in every.items() if probe.names or found[key]}
     for relation in RELATIONS:
@@ -185,8 +202,62 @@ def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Cal
             for key, probe in probes.items():
                 if things.reaches("charlie", probe):
                     found[key].add(str(relation))
-    wrong = {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
-    assert wrong == {}, "say in SHARED who may"
+    return {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
+
+
+@pytest.mark.parametrize("unnamed", [False, True])
+def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bool) -> None:
+    provider = identity_for_peer(Sender().did)
+    there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)
+    Volume.objects.update(node=there, stored_as=name_with_key(NAME, "0" * 16))
+    Allocation.objects.update(node=there)
+    if unnamed:
+        # Only the provider knows that the allocation mounts it.
+        Volume.objects.update(deployment_name=NAME, allocation_name="hello", destination="/data")
+        Allocation.objects.update(spec=things.allocation.spec | {"volume": []})
+    every = behavior_probes(things) | route_probes(things)
+    assert against_the_lines(things, {key: one for key, one in every.items() if "volume" in key}) == {}
+
+
+def test_a_team_learns_nothing_of_the_other_users_of_a_volume_or_an_image(things: Things) -> None:
+    node, bob = things.people.node, things.people.identity("bob")
+    one = world.allocation("service", volumes=[f"{NAME}:/unshared"])
+    placed, waiting = (
+        world.submit(node, bob, world.ensemble({"unshared": one}, metadata={"name": f"unshared{number}"}))
+        for number in (1, 2)
+    )
+    deployment_advance(placed.pk)
+    spec = placed.allocations.get().spec | {"execution": {"type": "docker", "params": {"image": NAME}}}
+    placed.allocations.update(executor="docker", spec=spec)
+    things.relate("team-manage")
+    probes = behavior_probes(things) | route_probes(things)
+    hidden = re.compile(f"unshared|{placed.pk[:8]}|{waiting.pk[:8]}")
+
+    def telling(who: str, keys: Iterable[str]) -> set[str]:
+        return {
+            key
+            for key in keys
+            if hidden.search(things.answer(who, probes[key])[0].content.decode(errors="replace"))
+        }
+
+    assert telling("charlie", SHARED.keys() & probes.keys()) == set()
+    told = {"volumes/", "volumes/<int:pk>/", "/dms/node/image/delete"}
+    told |= {f"/dms/node/volume/{verb}" for verb in ("list", "info", "delete")}
+    assert telling("bob", told) == told
+    assert things.answer("charlie", probes["/dms/node/volume/info"])[0].json()["Others"] == 2
+    assert b"2 others" in things.answer("charlie", probes["/dms/node/volume/delete"])[0].content
+
+
+@pytest.mark.parametrize("relation", ["stranger", "manage", "team-manage"])
+def test_no_share_lets_anybody_delete_a_disk_image_of_its_owner(things: Things, relation: str) -> None:
+    row = VmImage.objects.create(owner=things.people.identity("bob"), name=NAME, url="https://a.example/d")
+    things.relate(relation)
+    probes = [
+        Probe("POST", "/api/v1/dms/node/vm/image/delete", {"Name": name}, names=True, json=True)
+        for name in (NAME, f"bob/{NAME}")
+    ]
+    for probe in (*probes, Probe("POST", f"/vm-images/{row.pk}/delete/", {}, names=True)):
+        assert things.reaches("bob", probe) and not things.reaches("charlie", probe)
 
 
 def test_lines_and_levels_name_only_what_exists() -> None:
