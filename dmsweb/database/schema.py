@@ -20,6 +20,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core.management import call_command
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.migrations.executor import MigrationExecutor
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.utils import Error
@@ -65,6 +66,20 @@ def refuse_newer() -> None:
         hint=f"start the site with {other or 'that release'} or a later one; to go back to release {version()}, "
         f"restore a backup that this release made: {DMS} restore FILE --force",
     )
+
+
+def refuse_pending() -> None:
+    """Refuse if a database lacks a migration of this release. A site that runs on it would break with the change."""
+    executors = [MigrationExecutor(connections[alias]) for alias in settings.DATABASES]
+    if any(one.migration_plan(one.loader.graph.leaf_nodes()) for one in executors):
+        raise Refusal(
+            "other_release_runs",
+            f"the site runs {_release() or 'an earlier release'}, and this command of release {version()} "
+            "would migrate its database; nothing was changed",
+            status=409,
+            hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach (a service: sudo {DMS} upgrade); "
+            "or use the command of the release that runs",
+        )
 
 
 def _release() -> str:

@@ -12,6 +12,8 @@ from typing import Any
 import pytest
 
 from capabilities.rules.version import version
+from dmsweb.home import Home
+from dmsweb.launch.processes.table import take_lock, write_json
 from tests.support.migrated import tables_give
 
 pytestmark = pytest.mark.long
@@ -143,3 +145,26 @@ def test_a_home_whose_rows_are_in_postgresql_gets_no_second_database(tmp_path, p
     environment["DATABASE_URL"] = postgres_url
     link = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=True)
     assert "/login/link/" in json.loads(link.stdout)["login_url"]
+
+
+EARLIER = """
+import django; django.setup()
+from django.db import connection
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+MigrationRecorder(connection).record_unapplied(*MigrationLoader(None).graph.leaf_nodes("deployments")[0])
+"""
+
+
+def test_a_command_does_not_migrate_under_a_running_site(tmp_path):
+    environment = {**os.environ, "DMS_HOME": str(tmp_path), "DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
+    tables_give(tmp_path)
+    subprocess.run([sys.executable, "-c", EARLIER], env=environment, check=True)
+    home = Home(tmp_path)
+    write_json(home.path("run", "site.json"), {"did": "did:key:z6Mk", "version": "0.2.0"})
+    with take_lock(home):
+        command = [*VERBS, "user", "add", "zoe"]
+        done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 1
+    assert "would migrate its database" in done.stderr and "./dms down" in done.stderr
+    assert not (tmp_path / "key" / "dms.json").exists()

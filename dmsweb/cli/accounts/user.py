@@ -22,7 +22,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
 from dmsweb.cli.common.ways import told
-from dmsweb.launch.processes.table import running_pid
+from dmsweb.launch.processes.table import read_json, running_pid
 
 ADMIN = "admin"
 NAMES = {"MachineUser": "machine_user"}
@@ -302,15 +302,19 @@ def accounts(session: Session) -> ModuleType:
     import django
 
     django.setup()
-    if running_pid(session.home) is None:
+    running = running_pid(session.home) is not None
+    if not running:
         # Without a running site no page waits for live updates, so a failure to publish them does not matter.
         logging.getLogger("node.pages.live").setLevel(logging.ERROR)
     from capabilities.audit.recorder import begin
     from dmsweb.accounts import services
-    from dmsweb.database.schema import is_current
+    from dmsweb.database.schema import is_current, refuse_pending
     from dmsweb.setup.prepare import prepare
 
     if not is_current():
+        # A site that does not know its DID yet is being prepared, and `prepare` waits for that.
+        if running and "did" in read_json(session.home.path("run", "site.json")):
+            refuse_pending()
         prepared = prepare(session.output.log)
         if prepared.admin_password:
             session.output.log(f"the password of {ADMIN} is {prepared.admin_password}")
