@@ -6,11 +6,15 @@ import shutil
 import threading
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.utils import timezone
 from docker import DockerClient
 
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.control import (
     allocation_restart_ask,
     allocation_start_ask,
@@ -19,9 +23,12 @@ from deployments.allocation.services.control import (
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
+from deployments.services.advance import deployment_advance
+from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
+from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, State
 from workers.executors.docker import DockerExecutor
@@ -176,3 +183,55 @@ def test_the_container_stays_while_its_deployment_runs_and_goes_with_it(site: Si
     stop()
     shut_down(site, deployment)
     assert site.docker.executions(site.node.identity.did) == []
+
+
+def crashed(site: Site, owner: Identity) -> Deployment:
+    """Return a deployment whose only service has crashed without a restart policy."""
+    tree = world.ensemble({"db": service() | {"failure_recovery": "stay_down"}})
+    deployment = world.submit(site.node, owner, tree, name="shop")
+    deployment_advance(deployment.pk)
+    has_started(site, deployment, 1, times=1)
+    site.until(Deployment.objects.filter(pk=deployment.pk, status=states.RUNNING).exists, "Running")
+    inside(site, deployment, "touch /crash")
+    site.until(Deployment.objects.filter(pk=deployment.pk, status=states.FAILED).exists, "its end")
+    reconciliation.compare(site.node)
+    return deployment
+
+
+@pytest.mark.django_db(transaction=True)
+def test_the_last_service_starts_again_with_its_files_after_a_crash(
+    site: Site, docker_client: DockerClient
+) -> None:
+    did = site.node.identity.did
+    # Both runs get a network that was made in advance, so the second has another one.
+    site.docker.prepare_deployment("earlier")
+    site.docker.stand_by(wanted=True)
+    deployment = crashed(site, world.make_owner())
+    assert site.docker.deployments(did) == []
+    site.docker.stand_by(wanted=True)
+
+    allocation_restart_ask(row(deployment, "db"), actor="", name="alice")
+    has_started(site, deployment, 2, times=2)
+    (running,) = docker_client.containers.list(filters={"label": f"dms.node={did}"})
+    (network,) = running.attrs["NetworkSettings"]["Networks"]
+    assert network != running.attrs["HostConfig"]["NetworkMode"]
+    assert row(deployment, "db").priv_addr
+
+    shut_down(site, deployment)
+    site.docker.stand_by(wanted=False)
+    assert site.docker.executions(did) == []
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("then", ["deleted", "deployed again", "a day later"])
+def test_the_container_of_a_crashed_service_does_not_stay_for_ever(site: Site, then: str) -> None:
+    deployment = crashed(site, owner := world.make_owner())
+    (left,) = site.docker.executions(site.node.identity.did)
+    if then == "deleted":
+        deployments_delete([deployment.pk], actor="")
+    elif then == "deployed again":
+        world.submit(site.node, owner, world.ensemble({"db": service()}), name="shop")
+    else:
+        Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
+    reconciliation.compare(site.node)
+    assert site.docker.inspect(left.execution_id).state is State.GONE

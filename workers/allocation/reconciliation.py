@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.lifecycle import unfinished_on
-from deployments.allocation.services.recovery import containers_kept
+from deployments.allocation.services.recovery import containers_kept, kept_of
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.freed_resources import resources_freed
@@ -158,7 +158,7 @@ def _remove_shared(executor: Executor, node: Node) -> None:
     for deployment_id in executor.deployments(node.identity.did):
         if not Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
             try:
-                executor.remove_deployment(deployment_id)
+                executor.remove_deployment(deployment_id, kept_of(deployment_id))
             except ExecutorError as error:
                 if error.cause is Cause.ENGINE_UNREACHABLE:
                     raise

@@ -34,7 +34,7 @@ from deployments.allocation.services.lifecycle import (
     must_stop,
     with_execution,
 )
-from deployments.allocation.services.recovery import containers_kept, noted_as_running_before
+from deployments.allocation.services.recovery import containers_kept, kept_of, noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, executions_settling
 from deployments.ensemble.document import allocation_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP
@@ -330,7 +330,9 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
     if advance(allocation.deployment_id) in states.TERMINAL:
         # Another process may have ended the deployment while this execution still used its network.
         with suppress(ExecutorError):
-            executor_of(allocation).remove_deployment(allocation.deployment_id)
+            executor_of(allocation).remove_deployment(
+                allocation.deployment_id, kept_of(allocation.deployment_id)
+            )
 
 
 def _container_stays(allocation: Allocation) -> bool:

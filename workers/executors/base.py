@@ -301,8 +301,11 @@ class Executor(Protocol):
         The call is cheap if no deployment has taken the spare.
         """
 
-    def remove_deployment(self, deployment_id: str) -> None:
-        """Remove what the deployment's executions shared, such as a network. Harmless when it is gone."""
+    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
+        """Remove what the deployment's executions shared, such as a network. Harmless when it is gone.
+
+        The ended containers of the allocations `kept` stay.
+        """
 
     def logs(
         self,

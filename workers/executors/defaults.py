@@ -27,7 +27,7 @@ class Defaults(Executor):
     def stand_by(self, *, wanted: bool) -> None:
         """Do nothing, because the executions share nothing."""
 
-    def remove_deployment(self, deployment_id: str) -> None:
+    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Do nothing, because the executions share nothing."""
 
     def fullest_folder(self, execution_id: str) -> str:

@@ -11,6 +11,7 @@ from celery import shared_task
 
 from deployments.allocation.selectors import holder_of
 from deployments.allocation.services.lifecycle import with_all
+from deployments.allocation.services.recovery import kept_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.selectors import local_ids, local_node
@@ -88,9 +89,10 @@ def clean_up(deployment_id: str) -> None:
     """Remove what the deployment's allocations shared on this node, such as their network."""
     if Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
         return  # somebody has started it again
+    kept = kept_of(deployment_id)
     for executor in executors(local_ids()[1]).values():
         try:
-            executor.remove_deployment(deployment_id)
+            executor.remove_deployment(deployment_id, kept)
         except ExecutorError:
             continue  # the sweep removes it later
 

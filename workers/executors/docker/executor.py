@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shutil
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -253,9 +253,9 @@ class DockerExecutor(Defaults):
         """Have a network ready for the next deployment, or remove it."""
         self._networks.stand_by(wanted=wanted)
 
-    def remove_deployment(self, deployment_id: str) -> None:
-        """Remove the deployment's network, and containers that were kept. A transient ExecutorError while some run."""
-        self._resumptions.clear(deployment_id)
+    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
+        """Remove the deployment's network, and its containers but the `kept`. ExecutorError while some run."""
+        self._resumptions.clear(deployment_id, kept)
         self._networks.remove(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:

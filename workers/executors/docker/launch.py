@@ -112,7 +112,7 @@ class Launch:
         resumed = self._resumptions.of(self._name) is not None
         try:
             if resumed:
-                updates.renew(self._engine, self._inspect(container), self._asked["HostConfig"])
+                self._renew(container)
             else:
                 self._demand_image(container)
                 self._prepare(container)
@@ -125,6 +125,14 @@ class Launch:
             if not resumed or isinstance(error, LeftOverError):
                 self._discard(container)
             raise
+
+    def _renew(self, container: str) -> None:
+        """Give an older container its present limits and network. A deployment that had ended has a new network."""
+        found = self._inspect(container)
+        updates.renew(self._engine, found, self._asked["HostConfig"])
+        if self._own_network and self._own_network not in _networks_of(found):
+            with self._engine.errors("connecting the container"):
+                self._reconnect(container, self._networks.ensure(self._request.deployment_id))
 
     def _demand_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
@@ -276,7 +284,7 @@ class Launch:
         lacks = self._engine.lacks - (set() if request.params.get("ulimits") else {"Ulimits"})
         if request.params.get(KEEP):
             document["Labels"][provision.KEPT] = fingerprint(
-                request, network, self._bind_address, surroundings.host_config
+                request, "" if self._own_network else network, self._bind_address, surroundings.host_config
             )
         if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:
             document["Labels"][NOTES] = "\n".join(told)
@@ -329,7 +337,8 @@ class Launch:
     def _reconnect(self, container: str, network: str) -> None:
         """Put a container into the network that has replaced its own: it remembers the id of the old one."""
         client, end = self._engine.client(), self._asked["NetworkingConfig"]["EndpointsConfig"][network]
-        client.disconnect_container_from_network(container, network, force=True)
+        for old in _networks_of(self._inspect(container)):
+            client.disconnect_container_from_network(container, old, force=True)
         links = [link.partition(":")[::2] for link in end.get("Links", ())]
         client.connect_container_to_network(container, network, aliases=end["Aliases"], links=links)
 
@@ -353,6 +362,10 @@ class Launch:
         except (APIError, ExecutorError, OSError):
             # The reconciliation finds a container that stays behind by its label.
             return
+
+
+def _networks_of(container: Mapping[str, Any]) -> list[str]:
+    return list(container["NetworkSettings"].get("Networks") or ())
 
 
 def no_network(error: APIError) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
@@ -148,7 +148,7 @@ class FakeEngine:
             self.machine.networks.add(deployment_id)
             self._happened("a network made")
 
-    def remove_deployment(self, deployment_id: str) -> None:
+    def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Remove the network unless something is in it."""
         self._call()
         if any(one.deployment_id == deployment_id for one in self.machine.executions.values()):

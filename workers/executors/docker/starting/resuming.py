@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
@@ -128,15 +128,17 @@ class Resumptions:
                 self._remove(one)
         return request.resumes and not taken and any(one["State"] != "created" for one in listed)
 
-    def clear(self, deployment_id: str) -> None:
-        """Remove the containers of an ended deployment that waited for an attempt, or through which files passed."""
+    def clear(self, deployment_id: str, kept: Sequence[str]) -> None:
+        """Remove the containers of an ended deployment that waited for an attempt, or through which files passed.
+
+        Those of the allocations `kept` stay.
+        """
         marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}"]
         with self._engine.errors("removing the deployment's containers"):
             for one in self._engine.client().containers(all=True, filters={"label": marks}):
                 labels = one["Labels"]
-                if one["State"] in ("created", "exited") and (
-                    KEPT in labels or labels.get(EXECUTOR) == PASSING
-                ):
+                waited = KEPT in labels and labels.get(f"{LABEL}.allocation") not in kept
+                if one["State"] in ("created", "exited") and (waited or labels.get(EXECUTOR) == PASSING):
                     self._remove(one)
 
     def _remove(self, listed: Mapping[str, Any]) -> None:
