@@ -38,6 +38,7 @@ from deployments.services.submit import deployment_submit, read_given, warnings_
 from deployments.services.teams import demand_owner, own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
+from deployments.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -337,6 +338,9 @@ class DeleteResponse(Message):
 
     ok: bool = Field(alias="OK")
     id: str = Field(alias="ID")
+    volumes: list[str] = Field(
+        default_factory=list, alias="Volumes", description="The unnamed volumes that go with it."
+    )
     error: str = Field("", alias="Error")
 
 
@@ -363,6 +367,11 @@ class PruneResponse(Message):
     ok: bool = Field(True, alias="OK")
     deployments: list[str] = Field(alias="Deployments")
     total: int = Field(alias="Total")
+    volumes: list[str] = Field(
+        default_factory=list,
+        alias="Volumes",
+        description="The unnamed volumes that go with them, at most 1000.",
+    )
     error: str = Field("", alias="Error")
 
 
@@ -370,6 +379,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    volumes = going_with(Deployment.objects.filter(pk=deployment.pk))
     if not deployments_delete([deployment.pk], actor=call.invoker.did):
         deployment.refresh_from_db(fields=["status"])
         raise Refusal(
@@ -378,7 +388,7 @@ def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
             status=409,
             hint=f"{DMS} shutdown {deployment.pk[:8]} ends it",
         )
-    return DeleteResponse(ok=True, id=deployment.pk)
+    return DeleteResponse(ok=True, id=deployment.pk, volumes=volumes)
 
 
 @behavior("/dms/node/deployment/prune", request=PruneRequest, response=PruneResponse, changes=True)
@@ -403,8 +413,9 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
     if request.before:
         rows = rows.filter(completed_at__lt=point("Before", request.before, call.now))
     keys = list(rows.order_by("completed_at", "pk").values_list("pk", flat=True))
+    volumes = going_with(rows)[:SHOWN]
     total = len(keys) if request.dry_run else deployments_delete(keys, actor=call.invoker.did)
-    return PruneResponse(deployments=keys[:SHOWN], total=total)
+    return PruneResponse(deployments=keys[:SHOWN], total=total, volumes=volumes)
 
 
 class DeploymentTeamRequest(Message):

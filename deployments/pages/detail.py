@@ -111,7 +111,7 @@ class DeploymentPage:
     def deletion(self) -> str:
         """The sentences that say what a deletion removes and what stays."""
         allocations = f"{self.allocations_total} allocation{'s' if self.allocations_total != 1 else ''}"
-        lost = ", ".join(going_with(self.deployment))
+        lost = ", ".join(going_with(Deployment.objects.filter(pk=self.deployment.pk)))
         return (
             f"This deletes its {self.events_total} events, {self.bids.total} bids and the logs and samples of "
             f"{allocations} for good. A short record of each started allocation stays: who ran what, where and when."

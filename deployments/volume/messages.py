@@ -83,7 +83,8 @@ class VolumeMount(Message):
         alias="WrittenBytes", description="The growth of the volume by this allocation."
     )
     limit_bytes: int = Field(
-        alias="LimitBytes", description="The most that it may write in all, also elsewhere."
+        alias="LimitBytes",
+        description="The most that it may write in all, also elsewhere; 0: all that its node offers.",
     )
 
 

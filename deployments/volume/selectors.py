@@ -20,10 +20,13 @@ from deployments.image.selectors import Users
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
 from deployments.rules import states
+from deployments.rules.limits import ceiling
 from deployments.selectors import visible_to
 from deployments.sharing.selectors import team_share_lacks
 from deployments.waiting import Unplaced, unplaced
-from node.models import Volume
+from node.machine.rules.resources import Resources
+from node.models import Node, Volume
+from node.selectors import onboarded
 
 FILES = "/dms/node/volume/files"
 
@@ -186,11 +189,19 @@ def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
             str(item.get("mount_destination") or f"/{item.get('name', '')}"),
             bool(item.get("read_only")),
             max(0, volume.charges.get(key, 0)),
-            int((spec.get("granted") or spec["resources"]).get("disk", {}).get("size") or 0),
+            _disk_limit(spec, volume.node),
         )
         for key, deployment_id, deployment_name, spec, waits in users
         for item in _items_for(volume, spec) or declared
     ]
+
+
+def _disk_limit(spec: Mapping[str, Any], node: Node) -> int:
+    """Return how much an allocation may write; 0 if that is the whole offer of a node of another site."""
+    size = (spec.get("granted") or spec["resources"]).get("disk", {}).get("size")
+    reserved = Resources(disk_bytes=int(size or 0))
+    disk = {"disk": spec["resources"].get("disk", {})}
+    return ceiling(disk, reserved, onboarded(node) or reserved).disk_bytes
 
 
 def disk_quota(owner: Identity | None) -> tuple[int, int | None]:

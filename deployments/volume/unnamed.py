@@ -126,15 +126,43 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     return name
 
 
-def going_with(deployment: Deployment) -> list[str]:
-    """Return the names of the unnamed volumes that the deletion of a deployment would take along."""
-    alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, delete_wanted=False)
-    if deployment.person or alike.exclude(pk=deployment.pk).exists():
-        return []
+def note_unused(allocation: Allocation) -> None:
+    """Say on the timeline which unnamed volumes of an earlier version a started allocation does not mount.
+
+    Its image declares another path now, a named volume has taken the place, or the service has another name.
+    """
+    deployment = allocation.deployment
+    siblings = Allocation.objects.filter(deployment=deployment).values("name")
+    # A job has only a part of the ensemble, so it cannot tell that a service is gone.
+    gone = Q() if deployment.site else ~Q(allocation_name__in=siblings)
+    running = Deployment.objects.filter(status__in=states.UNFINISHED, stop_wanted=False)
     rows = Volume.objects.filter(
-        owner=deployment.owner_id, deployment_name=deployment.name, delete_wanted=False
-    )
-    return list(rows.values_list("name", flat=True))
+        Q(allocation_name=allocation.name) | gone,
+        node=allocation.node_id,
+        owner=allocation.owner_id,
+        deployment_name=deployment.name,
+        delete_wanted=False,
+    ).exclude(deployment_key__in=running.values("pk"))
+    mounted = {item["mount_destination"] for item in allocation.spec.get("volume", ()) if item.get("unnamed")}
+    for row in rows:
+        name, person = name_parts(row.name)
+        # Deployments that ran side by side have left several volumes for one path.
+        spare = row.allocation_name == allocation.name and row.destination in mounted
+        text = (
+            f"this version does not mount the volume {name}, which was {row.destination} of {row.allocation_name}; "
+            f"its files stay until the last deployment called {deployment.name} is deleted"
+        )
+        if person == deployment.person and not spare and not deployment.events.filter(text=text).exists():
+            record(deployment, "notice", text)
+
+
+def going_with(deployments: QuerySet[Deployment]) -> list[str]:
+    """Return the names of the unnamed volumes that the deletion of these deployments would take along."""
+    alike = {"owner": OuterRef("owner"), "name": OuterRef("deployment_name")}
+    left = Deployment.objects.filter(delete_wanted=False, **alike).exclude(pk__in=deployments.values("pk"))
+    going = Deployment.objects.filter(pk__in=deployments.values("pk"), person="", **alike)
+    rows = Volume.objects.filter(~Q(deployment_name=""), Exists(going), ~Exists(left), delete_wanted=False)
+    return list(rows.order_by("name").values_list("name", flat=True))
 
 
 def _abandoned() -> QuerySet[Volume]:

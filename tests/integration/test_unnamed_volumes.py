@@ -119,7 +119,9 @@ def test_a_volume_outlives_attempts_a_stop_and_a_new_version(shop: Shop) -> None
     shop.stop(second)
     deployments_delete([second.pk], actor="")
     assert not Volume.objects.filter(delete_wanted=True).exists()
-    assert going_with(first) == list(Volume.objects.values_list("name", flat=True))
+    assert going_with(Deployment.objects.filter(pk=first.pk)) == sorted(
+        Volume.objects.values_list("name", flat=True)
+    )
     deployments_delete([first.pk], actor="")
     assert Volume.objects.filter(delete_wanted=True).count() == 2
 

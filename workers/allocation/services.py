@@ -45,7 +45,7 @@ from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
 from deployments.volume.services import writer_ending
-from deployments.volume.unnamed import VolumeBusy
+from deployments.volume.unnamed import VolumeBusy, note_unused
 from node.logger.rules.context import about, bind
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
@@ -179,6 +179,8 @@ def allocation_start(allocation_id: str) -> None:
         _finish(allocation, Ending(Cause.START_FAILED, refusal.detail))
         return
     if started:
+        if allocation.attempt == 1:
+            note_unused(allocation)
         ALARM.rows()  # wakes the health checks, which would otherwise see the new row only at their next look
         advance(allocation.deployment_id)
     # A short task may have ended, or a stop may have been requested, before the row said running.

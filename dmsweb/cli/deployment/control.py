@@ -82,9 +82,17 @@ def _ended_line(answer: dict[str, Any]) -> str:
 def delete(session: Session, deployment: str) -> None:
     """Invoke /dms/node/deployment/delete."""
     answer = session.call("/dms/node/deployment/delete", {"ID": deployment})
-    session.show(
-        answer, lambda out: out.line(f"{answer['ID']} is deleted; a short record of each allocation stays")
-    )
+
+    def people(out: Output) -> None:
+        out.line(f"{answer['ID']} is deleted; a short record of each allocation stays")
+        _volumes_along(out, answer, "is")
+
+    session.show(answer, people)
+
+
+def _volumes_along(out: Output, answer: dict[str, Any], verb_form: str) -> None:
+    for name in answer.get("Volumes", ()):
+        out.line(f"the unnamed volume {name} {verb_form} deleted with its files")
 
 
 @verb(
@@ -112,6 +120,7 @@ def prune(session: Session, before: str, everything: bool, all_owners: bool, dry
         for key in answer["Deployments"]:
             out.line(key)
         out.line(f"{answer['Total']} deployments {'would be' if dry_run else 'are'} deleted")
+        _volumes_along(out, answer, "would be" if dry_run else "is")
 
     session.show(answer, people)
 

@@ -137,7 +137,7 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
                 item["Allocation"][:8] + item["Allocation"][64:] + (" (waits)" if item.get("Waits") else ""),
                 item["Destination"] + (" (read-only)" if item["ReadOnly"] else ""),
                 _size(item["WrittenBytes"]),
-                _size(item["LimitBytes"]),
+                _size(item["LimitBytes"]) if item["LimitBytes"] else "the node's offer",
             ]
             for item in answer["Mounts"]
         ]
