@@ -21,8 +21,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.manifest import manifest_key
 from deployments.ensemble.model import Ensemble
 from deployments.models import Access, Deployment, WebAddress
-from deployments.open.rules import domain_named, public_words, secret_digest
+from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.open.selectors import addresses, is_public
+from deployments.selectors import lacks_on
 from deployments.services.teams import rights_changed
 from deployments.services.timeline import announce, record
 
@@ -53,21 +54,28 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
 
     The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
     A second copy stays private, and so does a deployment that only uses the name of an old one again.
+    A publication keeps its publisher, who must be allowed to publish the new deployment, too.
     """
     lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
     names = {manifest_key(node.name, name) for node in ensemble.nodes.values() for name in node.allocations}
     rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
     for address in rows:
-        old = address.deployment
-        if old is None or address.allocation not in names or not is_public(address, now):
+        old, publisher = address.deployment, address.published_by
+        if old is None or publisher is None or address.allocation not in names or not is_public(address, now):
             continue
-        if replaces or (old.completed_at > lately if old.completed_at else old.stop_wanted):
-            WebAddress.objects.filter(pk=address.pk).update(deployment=new, published_by=new.owner)
+        private = f"port {address.port} of {address.allocation} is not public"
+        if not (replaces or (old.completed_at > lately if old.completed_at else old.stop_wanted)):
+            record(new, "notice", f"{private}; that of {old} is")
+        elif lacks_on(publisher, new, PUBLISH):
+            record(
+                new,
+                "notice",
+                f"{private}: {publisher} published the former version, and may not publish this one",
+            )
+        else:
+            WebAddress.objects.filter(pk=address.pk).update(deployment=new)
             words = public_words(address.allocation, address.port, address.link_ends_at)
             record(new, "notice", f"public, as the former version was: {words}", public=True)
-        else:
-            text = f"port {address.port} of {address.allocation} is not public; that of {old} is"
-            record(new, "notice", text)
 
 
 def publications_end(deleted: Iterable[Deployment]) -> None:

@@ -141,3 +141,15 @@ def test_an_upgrade_keeps_publications_whose_deployment_exists(people, first):
     import_module("deployments.migrations.0039_present_publications").find_deployments(apps, None)
     assert open_for_strangers() == [first]
     assert WebAddress.objects.get(name="gone").access == "login"
+
+
+@pytest.mark.parametrize("publisher", ["charlie", "alice"])
+def test_a_publication_passes_on_only_with_the_right_of_its_publisher(people, publisher):
+    key = deploy(people)["EnsembleID"]
+    ask(people, "share", ID=key, With="charlie", Level="manage")
+    publish(people, key, publisher)
+    end(key)
+    second = deploy(people, Replace=True)["EnsembleID"]
+    # The administrator may publish the next version, too. Nobody has shared it with charlie.
+    assert open_for_strangers() == ([second] if publisher == "alice" else [])
+    assert WebAddress.objects.get().published_by == people.identity(publisher)
