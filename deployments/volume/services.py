@@ -138,7 +138,10 @@ def writer_ending(allocation: Allocation) -> str:
     ending = rows.filter(deployment__stop_wanted=True).exclude(deployment=allocation.deployment_id)
     for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
         if shared := wanted & _writable(row.spec.get("volume")):
-            return f"{row} of {row.deployment.name} ({row.deployment_id[:8]}) ends, and leaves {min(shared)}"
+            # Those with whom this deployment is shared read the text, and may not see the owner's others.
+            same = row.deployment.name == allocation.deployment.name
+            other = f"{row} of {row.deployment.name}" if same else "another deployment"
+            return f"{other} ({row.deployment_id[:8]}) ends, and leaves {min(shared)}"
     return ""
 
 

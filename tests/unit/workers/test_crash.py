@@ -111,21 +111,24 @@ def test_after_a_restart_of_the_engine_a_service_waits_for_what_it_depends_on(si
 
 
 @pytest.mark.django_db(transaction=True)
-def test_a_new_version_waits_until_the_one_before_has_left_its_volume(site: Site) -> None:
+@pytest.mark.parametrize(("name", "said"), [("shop", "here.db of shop"), ("other", "another deployment")])
+def test_a_new_version_waits_until_the_one_before_has_left_its_volume(
+    site: Site, name: str, said: str
+) -> None:
     volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
     tree = world.ensemble({"db": part(volume=[volume])})
     site.submit(tree, name="shop")
     site.sweep()
     (before,) = Allocation.objects.all()
     site.cancel(before.deployment_id)
-    site.submit(tree, name="shop")
+    site.submit(tree, name=name)
     deployment_advance(site.told.deployments[-1])
     after = Allocation.objects.exclude(pk=before.pk).get()
     alive = site.engine.machine.alive
     run.allocation_start(after.pk)
     assert [one.allocation_id for one in alive()] == [before.pk]
     after.refresh_from_db()
-    assert after.progress.startswith("waits until here.db of shop (")
+    assert after.progress.startswith(f"waits until {said} (")
     site.sweep()
     site.sweep()
     assert [one.allocation_id for one in alive()] == [after.pk]
