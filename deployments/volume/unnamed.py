@@ -52,8 +52,8 @@ def unnamed_take(
     """Return the name of the allocation's volume for each path, and store in its `spec` that it mounts them.
 
     `make` creates the folder of a name if need be, and returns the name of the owner's folder. Without `inherit`, the
-    allocation takes no volume that another deployment has left. Raise VolumeBusy if it has to wait, and Refusal if
-    another deployment has taken its volume meanwhile.
+    allocation brings its files from the engine, and takes no volume that another deployment has left. Raise VolumeBusy
+    if it has to wait, and Refusal if another deployment has taken its volume meanwhile.
     """
     if inherit and (other := _ending(allocation)):
         raise VolumeBusy(f"{other} of {other.deployment.name} ({other.deployment_id[:8]}) has ended")
@@ -121,7 +121,12 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
         node=allocation.node, folder=make(name), name=name, defaults=place | values
     )
     told = Told(name_parts(name)[0], exists=found is not None)
-    beside = ", because another deployment of this name has its own" if rows and not found else ""
+    if found:
+        beside = ""
+    elif not inherit:
+        beside = ", and gets the files of the container engine's own volume"
+    else:
+        beside = ", because another deployment of this name has its own" if rows else ""
     record(deployment, "notice", f"{path} of {allocation}: {told.sentence}{beside}", allocation=allocation)
     return name
 

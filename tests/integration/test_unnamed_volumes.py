@@ -12,7 +12,7 @@ from django.utils import timezone
 from docker import DockerClient
 
 from deployments.allocation.services.control import allocation_restart_ask
-from deployments.models import Deployment
+from deployments.models import Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
@@ -178,6 +178,9 @@ def test_a_container_of_the_release_before_hands_the_engines_volume_over(
     else:
         deployment = shop.deploy(replace=True)
     assert shop.sh(deployment, "cat /db/rows; stat -c %u /db") == ["seed", "row", "70"]
+    assert (
+        DeploymentEvent.objects.filter(text__contains="gets the files of the container engine's").count() == 1
+    )
     assert not docker_client.volumes.list(filters={"name": anonymous["Name"]})
     assert len(docker_client.containers.list(all=True, filters={"ancestor": shop.image})) == 1
 

@@ -44,6 +44,7 @@ from deployments.rules import states
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
+from deployments.services.timeline import record
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
 from node.logger.rules.context import about, bind
@@ -132,7 +133,10 @@ def allocation_start(allocation_id: str) -> None:
         let_go(allocation, progress=f"waits until {other}")
         return
     if gone := volume_awaited(allocation):
-        let_go(allocation, progress=f"waits: {gone}"[:120])
+        waits = f"waits: {gone}"
+        if allocation.progress != waits[:120]:
+            record(allocation.deployment, "notice", f"{allocation} {waits}", allocation=allocation)
+        let_go(allocation, progress=waits)
         return
     try:
         if allocation.spec.get("volume"):

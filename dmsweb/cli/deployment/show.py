@@ -111,7 +111,7 @@ def show(session: Session, deployment: str) -> None:
                 where(item),
                 item.get("standing") or item["status"],
                 # The person who stopped it wants to know that it had no time to end by itself.
-                item["detail"] if item["reason"] == "killed" else item["progress"] or item["reason"],
+                item["progress"] or (item["detail"] if item["reason"] == "killed" else item["reason"]),
                 _health(item),
                 item["priv_addr"],
                 _ports(item["ports"]),

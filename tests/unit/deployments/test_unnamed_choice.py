@@ -88,6 +88,6 @@ def test_a_volume_stays_when_its_deployment_expires_while_the_next_one_waits() -
 def test_a_mount_without_reserved_disk_has_the_nodes_offer_as_its_limit() -> None:
     node = world.make_node()
     resources = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": 0, "limit": "offer"}}
-    version(node, world.make_owner(), resources=resources)
-    (mount,) = mounts_of(Volume.objects.get())
+    made = version(node, world.make_owner(), resources=resources)
+    (mount,) = mounts_of(Volume.objects.get(), [made.allocations.get().pk])
     assert mount.limit_bytes == Onboarding.objects.get().disk_bytes

@@ -222,6 +222,8 @@ def test_an_attempt_waits_for_a_folder_that_is_gone(three: tuple[Node, Node, Nod
     allocation_start(allocation.pk)
     allocation.refresh_from_db()
     assert allocation.status == "pending" and allocation.progress.endswith("volume delete data")
+    allocation_start(allocation.pk)
+    assert allocation.deployment.events.filter(text__contains="files are gone").count() == 1
     assert not folder.exists()
     folder.mkdir()
     assert not volume_awaited(allocation) and Volume.objects.get().missing_at is None
