@@ -78,6 +78,10 @@ class Allocation(Recorded):
         blank=True,
         help_text="TCP ports inside that the image or the ensemble names, separated by spaces.",
     )
+    held_bytes = models.BigIntegerField(
+        default=0,
+        help_text="The size of the ended execution, while it stays for results that were not stored.",
+    )
     status = models.CharField(max_length=10, choices=Status.choices, default=Status.PENDING)
     reason = models.CharField(max_length=40, blank=True, help_text="Named cause: exit_code, oom_killed, ...")
     detail = models.TextField(blank=True, help_text="The sentence behind the reason.")

@@ -112,7 +112,8 @@ def test_a_changed_secret_brings_a_new_container_and_a_note(rig: Rig) -> None:
     changed = {"environment": ["PASSWORD=new"]}
     assert ran(rig, second := attempt(rig, 2, params=changed)) == "start 1, 2 lines\n"
     (found,) = rig.docker.executions(rig.node)
-    assert found.execution_id == second.execution_id and "a new container" in found.notes[0]
+    assert found.execution_id == second.execution_id
+    assert "a new container" in rig.docker.inspect(found.execution_id).notes[0]
     ran(rig, third := attempt(rig, 3, params=changed))
     assert rig.docker.inspect(third.execution_id).notes == ()
 

@@ -15,7 +15,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.lifecycle import unfinished_on
-from deployments.allocation.services.recovery import containers_kept, kept_of
+from deployments.allocation.services.recovery import containers_kept, held, kept_of
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.freed_resources import resources_freed
@@ -30,6 +30,7 @@ from node.workers.rules import on_worker_node
 from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect, settle
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
+from workers.files.held import held_expire
 
 logger = logging.getLogger(__name__)
 
@@ -101,6 +102,8 @@ def compare(node: Node) -> None:
     with guarded("repairing the ledger of", node.name):
         for text in leftovers_mend(node, timezone.now()):
             logger.warning("%s", text)
+    with guarded("giving up old results on", node.name):
+        held_expire(node, timezone.now())
     for name, executor in executors(node.identity.did).items():
         try:
             listed = executor.executions(node.identity.did)
@@ -142,6 +145,8 @@ def _collect_ended(node: Node, name: str, listed: Iterable[Execution]) -> None:
 def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution]) -> None:
     unfinished = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     wanted = set(unfinished.values_list("execution_id", flat=True))
+    # These are not inspected below, because the engine would not answer during a copy.
+    wanted |= set(held().filter(node=node).values_list("execution_id", flat=True))
     for execution in listed:
         if execution.execution_id in wanted:
             continue

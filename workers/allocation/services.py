@@ -314,10 +314,10 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
     keep_logs(allocation)
     with suppress(ExecutorError):  # without its executor it has left nothing
         alive = partial(ending_continues, allocation, lease_s=NUMBERS.step_lease_s)
-        if not volumes_rescued(allocation, executor_of(allocation), alive):
+        executor = executor_of(allocation)
+        if not (volumes_rescued(allocation, executor, alive) and keep_results(allocation, executor, alive)):
             let_go(allocation)  # the sweep comes back when the engine answers
             return
-        keep_results(allocation, executor_of(allocation), alive)
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
     try:
@@ -342,7 +342,7 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
 
 
 def _container_stays(allocation: Allocation) -> bool:
-    keeps = allocation.spec["execution"]["params"].get(KEEP)
+    keeps = allocation.spec["execution"]["params"].get(KEEP) or allocation.held_bytes
     return bool(keeps) and containers_kept().filter(pk=allocation.pk).exists()
 
 

@@ -9,16 +9,20 @@ from django.conf import settings
 from django.utils import timezone
 
 from deployments.exec.services import exec_end, execs_forget, execs_lost
+from deployments.files.services import results_left
 from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from node.models import Volume
 from node.selectors import local_node
+from workers.browse.packer import name_of
 from workers.browse.room import room_in, room_of
 from workers.browse.source import in_folder, kept
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.executors.registry import executors
+from workers.files.held import Packing
+from workers.files.results import results_of
 from workers.remote.nodes.client import VOLUME, NodeTerminal, on_other_node
 from workers.remote.terminal import open_remote, open_remote_volume
 from workers.volume.folders import folder_of
@@ -35,7 +39,7 @@ class AllocationTerminals:
         try:
             allocation = allocation_row(allocation_id)
             if command.files and allocation.status in states.ALLOCATION_TERMINAL:
-                return kept(allocation, command)
+                return _of_ended(allocation, command)
             if site_of(allocation):
                 return open_remote(allocation, command)
             if on_other_node(allocation.node):
@@ -88,6 +92,23 @@ class AllocationTerminals:
             executor.end_terminal(execution_id, handle)
         except ExecutorError as error:
             logger.warning("ending a terminal in %s: %s", allocation_id, error.detail)
+
+
+def _of_ended(allocation: Allocation, command: Command) -> Terminal:
+    """Read the results of an ended allocation. A copy of a path that was not stored whole comes from where it ran."""
+    path = command.argv[0] if command.argv else "/"
+    if command.files != "pack" or not (there := results_left(allocation).held_as(path)):
+        return kept(allocation, command)
+    try:
+        if site_of(allocation):
+            return open_remote(allocation, command)
+        if on_other_node(allocation.node):
+            return NodeTerminal(allocation.node, allocation.pk, command)
+        return Packing(*executor_of(allocation), there, name_of(path))
+    except (Unopened, ExecutorError) as fault:
+        if results_of(allocation) is None:
+            raise
+        return kept(allocation, command, f"only the stored part has come: {fault.detail}")
 
 
 def allocation_row(allocation_id: str) -> Allocation:

@@ -39,11 +39,11 @@ class Kept:
             name = _plain(info.name)
             sizes[name] = info.size = sizes.get(_plain(info.linkname), 0) if info.islnk() else info.size
             if name == path:
-                own = _facts(info, name)
+                own = facts_of(info, name)
             elif not path or name.startswith(f"{path}/"):
                 first, _, rest = name[len(path) :].strip("/").partition("/")
                 if not rest:
-                    entries[first] = _facts(info, first)
+                    entries[first] = facts_of(info, first)
                 elif first not in entries:
                     entries[first] = {"name": first, "type": "folder", "size": 0, "mode": 0o755, "changed": 0}
         if not own and not entries:
@@ -72,7 +72,8 @@ def _plain(name: str) -> str:
     return posixpath.normpath(f"/{name}").strip("/")
 
 
-def _facts(info: tarfile.TarInfo, name: str) -> dict[str, Any]:
+def facts_of(info: tarfile.TarInfo, name: str) -> dict[str, Any]:
+    """Return the facts about an entry, which is called `name` in them."""
     kind = "folder" if info.isdir() else "link" if info.issym() else "file"
     found = {"name": name, "type": kind, "size": info.size, "mode": info.mode, "changed": int(info.mtime)}
     return found | ({"to": info.linkname} if info.issym() else {})
@@ -98,7 +99,7 @@ def work(document: dict[str, Any], out: Output) -> None:
         size = min(size, most) if most else size
         handle = os.open(kept.path, FILE)
         os.lseek(handle, info.offset_data + first, os.SEEK_SET)
-        out.say(_facts(info, posixpath.basename(path)) | {"bytes": size}, read_on(handle, size, path))
+        out.say(facts_of(info, posixpath.basename(path)) | {"bytes": size}, read_on(handle, size, path))
     elif act == "pack":
         own, _ = kept.below(path)
         top = name_of(words[0]) if path else "."

@@ -25,13 +25,13 @@ def in_folder(folder: Path, command: Command) -> Terminal:
     return browse.below(ENGINE, folder, command)
 
 
-def kept(allocation: Allocation, command: Command) -> Terminal:
-    """Read the results that were kept at the end of an allocation."""
+def kept(allocation: Allocation, command: Command, *said: str) -> Terminal:
+    """Read the results that were kept at the end of an allocation. `said` tells more about what is missing."""
     if comes(allocation, timezone.now()):
         detail = f"the results of {allocation} are still on their way to this site: try again in a moment"
     elif path := results_of(allocation):
         missing = results_left(allocation).lost_below(command.argv[0]) if command.argv else []
-        return Files(request(command, archive=str(path), missing=missing), KEPT)
+        return Files(request(command, archive=str(path), missing=[*missing, *said]), KEPT)
     elif lost := results_left(allocation).left_out:
         detail = f"the results of {allocation} are missing: {'; '.join(lost)}"
     else:

@@ -8,22 +8,36 @@ archive are the absolute paths in the container or sandbox, without the first sl
 
 from __future__ import annotations
 
+import io
 import logging
 import os
 import posixpath
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.rules.archives import BUFFER_BYTES, END, Broken, Sieve, gathered, opened, part, stored
-from deployments.files.rules.results import Left
+from deployments.files.rules.archives import (
+    BUFFER_BYTES,
+    END,
+    Broken,
+    Sieve,
+    called,
+    gathered,
+    opened,
+    part,
+    stored,
+)
+from deployments.files.rules.results import Left, lost, still_held
 from deployments.files.services import results_note
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
 from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.files.held import size_of
 from workers.log.storage import RESULTS, attempt_folder, kept_attempts
 
 logger = logging.getLogger(__name__)
@@ -46,30 +60,59 @@ def results_of(allocation: Allocation) -> Path | None:
     return None
 
 
-def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> None:
-    """Store the results of the current attempt, before its execution is removed. An error never prevents its end.
+def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[str], None]) -> bool:
+    """Store the results of the current attempt, and mark its execution as held if some are missing.
 
-    `alive` is called about once a second, with the progress.
+    Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
+    about once a second, with the progress.
     """
-    wanted = allocation.spec.get("results")
-    if not wanted:
-        return
+    if not allocation.spec.get("results"):
+        return True
+    ran = allocation.status == Allocation.Status.RUNNING
+    directory = allocation.spec["execution"]["params"].get("working_directory") or ""
+    paths = [posixpath.join(directory, path) for path in allocation.spec["results"]]
+    archive = attempt_folder(allocation, allocation.attempt) / RESULTS
+    new = archive.with_name(f".{RESULTS}")
     try:
         if executor.inspect(allocation.execution_id).state is State.GONE:
-            return
-        directory = allocation.spec["execution"]["params"].get("working_directory") or ""
-        folder = attempt_folder(allocation, allocation.attempt)
-        folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-        with Archive(folder / f".{RESULTS}", alive) as archive:
-            for path in wanted:
-                archive.add(executor, allocation.execution_id, posixpath.join(directory, path))
-        # A reader that finds the archive needs its paths from the timeline.
-        results_note(allocation, Left(archive.size, tuple(archive.places), tuple(archive.left_out)))
-        (folder / f".{RESULTS}").replace(folder / RESULTS)
+            return True
+        left, lacking = _store(allocation.execution_id, executor, paths, new, alive)
+        if lacking:
+            executor.inspect(allocation.execution_id)  # raises if the engine has gone away meanwhile
+    except ExecutorError as fault:
+        if ran and fault.transient:
+            return False
+        left, lacking = Left(left_out=(f"they could not be stored: {fault}",)), paths
+    lacking = lacking if ran else []
+    allocation.held_bytes = size_of(allocation, executor) if lacking else 0
+    Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
+    # A reader that finds the archive needs its paths from the timeline.
+    results_note(allocation, replace(left, left_out=(*left.left_out, *map(still_held, lacking))))
+    if left.places:
+        new.replace(archive)
         _drop_oldest(allocation)
-    except (OSError, ExecutorError) as fault:
-        logger.warning("storing the results of %s: %s", allocation.pk, fault)
-        results_note(allocation, Left(left_out=(f"they could not be stored: {fault}",)))
+    return True
+
+
+def _store(
+    execution_id: str, executor: Executor, paths: list[str], target: Path, alive: Callable[[str], None]
+) -> tuple[Left, list[str]]:
+    """Write the archive. Return what it has, and the paths that are not whole in it."""
+    lacking = []
+    try:
+        target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        with Archive(target, alive) as archive:
+            for path in paths:
+                known = len(archive.left_out)
+                archive.add(executor, execution_id, path)
+                if lost(archive.left_out[known:]):
+                    lacking.append(archive.places[-1] or path)
+    except OSError as fault:
+        logger.warning("storing the results of %s: %s", execution_id, fault)
+        with suppress(OSError):
+            target.unlink()
+        return Left(left_out=(f"they could not be stored: {fault}",)), paths
+    return Left(archive.size, tuple(archive.places), tuple(archive.left_out)), lacking
 
 
 def part_of(results: Path, place: str) -> Iterator[bytes]:
@@ -104,13 +147,11 @@ class Archive:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            self._file.write(END)
-            self._file.flush()
-            os.fsync(self._file.fileno())  # the execution is removed next
-        self._file.close()
-        if kind is not None:
-            self._path.unlink()
+        with self._file:
+            if kind is None:
+                self._file.write(END)
+                self._file.flush()
+                os.fsync(self._file.fileno())  # the execution is removed next
 
     def add(self, executor: Executor, execution_id: str, path: str) -> None:
         """Add a file or folder of an execution, if it exists. An engine that does not answer is asked again."""
@@ -118,7 +159,8 @@ class Archive:
         for number in range(TRIES):
             try:
                 place, chunks = executor.packed(execution_id, path)
-                self._add(place, chunks)
+                with opened(chunks) as archive:
+                    self._add(place, archive)
                 self.places.append(place)
                 return
             except ExecutorError as fault:
@@ -132,23 +174,20 @@ class Archive:
             self._alive("waiting for the engine, to store its results")
             time.sleep(PAUSE_S)
 
-    def _add(self, place: str, chunks: Iterator[bytes]) -> None:
-        top = os.fsencode(place.lstrip("/"))
+    def _add(self, place: str, archive: io.BufferedReader) -> None:
         self._missing = 0
-        sieve = Sieve(lambda name: top + b"".join(name.partition(b"/")[1:]), fits=self._fits)
-        with opened(chunks) as archive:
-            try:
-                for data in sieve.entries(archive):
-                    self.size += self._file.write(data)
-            except Broken as fault:
-                raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
-            except TooMuch:
-                self.left_out.append(f"the rest of {place} is missing: {self._full}")
-                return
-            try:
-                archive.read()
-            except ExecutorError as fault:  # the entries so far are whole
-                self.left_out.append(fault.detail)
+        try:
+            for data in Sieve(called(os.fsencode(place.lstrip("/"))), fits=self._fits).entries(archive):
+                self.size += self._file.write(data)
+        except Broken as fault:
+            raise ExecutorError(Cause.START_FAILED, f"{place}: {fault}", transient=True) from None
+        except TooMuch:
+            self.left_out.append(f"the rest of {place} is missing: {self._full}")
+            return
+        try:
+            archive.read()
+        except ExecutorError as fault:  # the entries so far are whole
+            self.left_out.append(fault.detail)
         if self._missing:
             few = "1 file of {} is" if self._missing == 1 else f"{self._missing} files of {{}} are"
             self.left_out.append(f"{few.format(place)} missing: {self._full}")

@@ -23,7 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.archives import END, Broken, Sieve, stored
 from deployments.files.rules.entries import PART_BYTES, PATH_MAX
-from deployments.files.rules.results import Left
+from deployments.files.rules.results import Left, still_held
 from deployments.files.services import results_left, results_note
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Share
@@ -222,7 +222,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         said = (
             f"they have {show_bytes(found.size)}, and this site takes {show_bytes(NUMBERS.results_max_bytes)}"
         )
-        _give_up(folder, source, found, said)
+        _give_up(folder, source, found, said, *map(still_held, filter(None, found.places)))
         return
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:

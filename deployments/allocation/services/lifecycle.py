@@ -192,6 +192,7 @@ def allocation_started(
             restart_why="",
             restart_at=None,
             up_at=None,
+            held_bytes=0,
             notes="\n".join(notes),
             **first_health(spec),
             **changes,

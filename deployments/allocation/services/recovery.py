@@ -97,13 +97,19 @@ def containers_kept() -> QuerySet[Allocation]:
     """Return the allocations whose container stays after its end, because a further attempt may need its files.
 
     That attempt is due already, or somebody may start a service again while the rest of its deployment runs, or
-    for some time after its crash has ended the deployment.
+    for some time after its crash has ended the deployment. The containers with results that were not stored stay, too.
     """
     unfinished = ~Q(status__in=states.ALLOCATION_TERMINAL)
     others = Allocation.objects.filter(unfinished, deployment_id=OuterRef("deployment_id"))
     going_on = Q(deployment__status__in=GOING_ON, deployment__stop_wanted=False)
     rows = Allocation.objects.filter(**{f"spec__execution__params__{KEEP}": True})
-    return rows.filter((going_on & (unfinished | Q(Exists(others), type="service"))) | _crashed_lately())
+    needed = (going_on & (unfinished | Q(Exists(others), type="service"))) | _crashed_lately()
+    return rows.filter(needed) | held()
+
+
+def held() -> QuerySet[Allocation]:
+    """Return the allocations whose last execution has the only copy of results."""
+    return Allocation.objects.filter(held_bytes__gt=0, status__in=states.ALLOCATION_TERMINAL)
 
 
 def _crashed_lately() -> Q:

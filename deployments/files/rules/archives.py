@@ -9,7 +9,7 @@ import io
 import os
 import re
 import tarfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -61,6 +61,12 @@ class Chunks(io.RawIOBase):
         target[:count] = self._held[:count]
         self._held = self._held[count:]
         return count
+
+    def close(self) -> None:
+        """Let go of the source at once: an engine keeps a container locked while its archive is open."""
+        if isinstance(self._chunks, Generator):
+            self._chunks.close()
+        super().close()
 
 
 def opened(chunks: Iterable[bytes]) -> io.BufferedReader:
@@ -183,6 +189,11 @@ class Sieve:
         if self._links and any(b"/".join(steps[: n + 1]) in self._links for n in range(len(steps))):
             return "lies behind a link"
         return ""
+
+
+def called(top: bytes) -> Rename:
+    """Return what gives the one file or folder of an archive the name `top`."""
+    return lambda name: top + b"".join(name.partition(b"/")[1:])
 
 
 def part(archive: io.BufferedReader, path: bytes, top: bytes) -> Iterator[bytes]:

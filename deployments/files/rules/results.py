@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 # The sentence about a path that the workload never wrote begins like this, in all releases.
 ABSENT: Final = "there is no "
+# The sentence about a path that is whole only where the allocation ran; `still_held` makes it.
+HELD: Final = re.compile(r"cp can still fetch all of (.+) from where it ran", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +26,19 @@ class Left:
     places: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
 
+    @property
+    def held(self) -> list[str]:
+        """The paths that are whole only where the allocation ran. One is relative if its node could not resolve it."""
+        return [found[1] for text in self.left_out if (found := HELD.fullmatch(text))]
+
+    def held_as(self, path: str) -> str:
+        """Return the name that the executor has for a path at or below a held one; empty for any other path."""
+        wanted = posixpath.normpath(f"/{path.lstrip('/')}")
+        for one in self.held:
+            if f"{wanted}/".startswith(posixpath.normpath(f"/{one.lstrip('/')}").rstrip("/") + "/"):
+                return wanted if one.startswith("/") else wanted[1:] or "."
+        return ""
+
     def lost_below(self, path: str) -> list[str]:
         """Return the sentences about lost content that a copy of the folder at `path` may lack."""
         folder = posixpath.normpath(f"/{path.lstrip('/')}").rstrip("/") + "/"
@@ -32,6 +48,11 @@ class Left:
             if not (folder.startswith(f"{one}/") or one.startswith(folder))
         ]
         return [text for text in lost(self.left_out) if not any(f" {one} " in text for one in others)]
+
+
+def still_held(path: str) -> str:
+    """Return the sentence that tells people, other nodes and other sites where the whole of a path is."""
+    return f"cp can still fetch all of {path} from where it ran"
 
 
 def lost(left_out: Iterable[str]) -> list[str]:

@@ -19,6 +19,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.archives import opened
 from deployments.files.rules.entries import leaves
+from deployments.files.rules.results import Left
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.upload import patiently
@@ -91,10 +92,14 @@ class Results:
                 self._stayed |= not isinstance(fault, Refusal) or fault.code != "no_results"
         # The timeline says what the node could not store.
         events = self._session.pages("/events/", allocation=allocation, kind="results")
-        self._problems += events[0]["data"]["left_out"] if events else []
+        data = events[0]["data"] if events else {"places": (), "left_out": ()}
+        left = Left(places=tuple(data["places"]), left_out=tuple(data["left_out"]))
+        self._problems += left.left_out
         for text in dict.fromkeys(self._problems):
             self._session.output.problem({"detail": text})
-        for place in filter(None, events[0]["data"]["places"] if events and self._stayed else ()):
+        places = [*filter(None, left.places if self._stayed else ()), *left.held]
+        self._stayed |= bool(left.held)
+        for place in dict.fromkeys(places):
             self._session.output.log(
                 f"the site keeps them: {DMS} cp {shlex.quote(f'{deployment[:8]}:{place}')} PLACE"
             )

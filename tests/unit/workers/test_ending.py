@@ -37,7 +37,7 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
         return Execution(execution_id, "", deployment.pk, State.EXITED, exit_code=0, cause=Cause.COMPLETED)
 
     executor = SimpleNamespace(
-        inspect=inspect, remove=remove, remove_deployment=lambda _: None, rescue_volumes=lambda *_: None
+        inspect=inspect, remove=remove, remove_deployment=lambda *_: None, rescue_volumes=lambda *_: None
     )
     monkeypatch.setattr(run, "executor_of", lambda _: executor)
     monkeypatch.setattr(run, "keep_logs", lambda _: None)

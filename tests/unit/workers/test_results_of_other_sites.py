@@ -125,8 +125,8 @@ def test_results_that_cannot_come_are_named_as_missing(
     offer(there, archive_with(bytes(600_000))[:cut])
     fetch_if_due(ended.pk)
     assert read(ended) == "no_results"
-    (said,) = results_left(ended).left_out
-    assert why in said
+    left = results_left(ended)
+    assert why in left.left_out[0] and left.held == ([] if cut else ["/work/out"])
 
 
 def test_downloads_of_one_person_leave_one_for_another(

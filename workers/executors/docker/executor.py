@@ -60,7 +60,7 @@ from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.resuming import Resumptions
 from workers.executors.docker.usage import Meter
 
-LISTED_STATES = ("created", "exited", "dead", "removing")
+LISTED_STATES = ("created", "dead", "removing")
 
 
 class DockerExecutor(Defaults):
@@ -174,7 +174,10 @@ class DockerExecutor(Defaults):
         return found
 
     def executions(self, node_did: str) -> list[Execution]:
-        """Return all executions with the node's label. Running ones come without their start time."""
+        """Return all executions with the node's label. Running and ended ones come without times and causes.
+
+        The engine answers no question about a single container while somebody copies files out of it.
+        """
         with self._engine.errors("listing containers", Cause.ENGINE_UNREACHABLE):
             found = self._engine.client().containers(
                 all=True, filters={"label": [f"{LABEL}.node={node_did}"]}

@@ -1,0 +1,146 @@
+"""Results that a node cannot store stay in their container or sandbox, for a bounded time and size."""
+
+from __future__ import annotations
+
+import errno
+import io
+import json
+import os
+import tarfile
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.members.container import KEEP
+from deployments.files.services import results_left
+from deployments.models import Allocation
+from deployments.outside import Command
+from deployments.rules import states
+from deployments.services.advance import deployment_advance
+from node.models import Node
+from tests.integration.test_log_to_its_end import executor, node
+from tests.integration.test_reconcile import ended, eventually
+from tests.unit.deployments import world
+from workers.allocation import services as run
+from workers.allocation.reconciliation import compare
+from workers.allocation.terminals import AllocationTerminals
+from workers.browse.tree import CHUNK_BYTES
+from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.docker.images.base import REFERENCE
+from workers.files.results import Archive
+
+__all__ = ["executor", "node"]
+pytestmark = pytest.mark.django_db(transaction=True)
+SCRIPT = "mkdir -p /work/out; cd /work/out; head -c 8000000 /dev/zero > large; echo small > small"
+WHOLE = {"out": 0, "out/large": 8_000_000, "out/small": 6}
+
+
+@pytest.fixture
+def tight(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "results_max_bytes", 10_000)
+
+
+def started(node: Node, executor: str, owner: Identity | None = None) -> Allocation:
+    execution: dict[str, Any] = {"type": executor, "cmd": ["sh", "-c", SCRIPT]}
+    if executor == "docker":
+        execution |= {"image": REFERENCE, KEEP: True}
+    resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
+    one = world.allocation(
+        "task", resources=resources, executor=executor, execution=execution, results=["/work/out"]
+    )
+    deployment = world.submit(node, owner or world.make_owner(), world.ensemble({"one": one}))
+    deployment_advance(deployment.pk)
+    run.allocation_start(deployment.allocations.get().pk)
+    return deployment.allocations.get()
+
+
+def finished(node: Node, executor: str, owner: Identity | None = None) -> Allocation:
+    row = started(node, executor, owner)
+    eventually(lambda: ended(row), "the task ended")
+    return row
+
+
+def copied(row: Allocation) -> tuple[dict[str, int], int]:
+    """Return the size of each entry that `cp` gets, and its exit code."""
+    terminal = AllocationTerminals().open(row.pk, Command(files="pack", argv=("/work/out",)))
+    try:
+        chunks = [chunk for name, chunk in iter(terminal.read, None) if name == "stdout"]
+        code = terminal.wait()
+    finally:
+        terminal.close()
+    assert max(map(len, chunks)) <= CHUNK_BYTES  # other sites take no larger message
+    facts, _, archive = b"".join(chunks).partition(b"\n")
+    assert json.loads(facts)["type"] == "folder"
+    with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
+        return {entry.name: entry.size for entry in tar}, code
+
+
+def stays(row: Allocation) -> bool:
+    return run.executor_of(row).inspect(row.execution_id).state is not State.GONE
+
+
+@pytest.mark.usefixtures("tight")
+def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Node, executor: str) -> None:
+    row = finished(node, executor)
+    assert row.deployment.status == states.COMPLETED and results_left(row).held == ["/work/out"]
+    slow = AllocationTerminals().open(row.pk, Command(files="pack", argv=("/work/out",)))
+    listed = run.executor_of(row).executions(node.identity.did)
+    slow.close()
+    assert [one.state for one in listed] == [State.EXITED]
+    compare(node)
+    assert copied(row) == (WHOLE, 0)
+    Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
+    compare(node)
+    assert not stays(row) and results_left(row).held == []
+    assert copied(row) == ({"out": 0, "out/small": 6}, 1)
+
+
+def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
+    node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    monkeypatch.setattr(Archive, "_add", full)
+    row = finished(node, executor)
+    assert copied(row) == (WHOLE, 0)
+    row.deployment.delete()
+    compare(node)
+    assert not stays(row)
+
+
+@pytest.mark.usefixtures("tight")
+@pytest.mark.parametrize("executor", ["process"], indirect=True)
+def test_an_owner_beyond_the_limit_keeps_only_their_newest(
+    node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1 << 20)
+    owner = world.make_owner()
+    rows = [finished(node, executor, owner) for _ in range(2)]
+    compare(node)
+    assert [stays(row) for row in rows] == [False, True]
+
+
+@pytest.mark.parametrize("executor", ["process"], indirect=True)
+def test_results_are_stored_when_the_engine_answers_again(
+    node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def away(*_: object) -> Iterator[bytes]:
+        patch.setattr(type(run.executor_of(Allocation.objects.get())), "inspect", away)
+        asked.append(True)
+        raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
+
+    asked: list[bool] = []
+    monkeypatch.setattr("workers.files.results.PAUSE_S", 0.0)
+    with monkeypatch.context() as patch:
+        patch.setattr("workers.executors.process.archive.packed", away)
+        row = started(node, executor)
+        eventually(lambda: ended(row) or bool(asked), "the node tried to store them")
+        assert row.status == Allocation.Status.RUNNING
+    eventually(lambda: ended(row), "the task ended")
+    assert copied(row) == (WHOLE, 0) and not stays(row)
