@@ -14,11 +14,12 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.rules import states
 from node.workers.rules import on_worker_node
-from workers.log.storage import PREFIX, RESULTS, root
+from workers.log.storage import OVER, PREFIX, RESULTS, root
 
 logger = logging.getLogger(__name__)
 # A folder younger than this may belong to a row that is not committed yet.
 YOUNG_S = 600.0
+OF_RESULTS = (RESULTS, OVER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,7 @@ def sweep(now: datetime) -> int:
     for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         logger.info("removing the results %s", one.path)
         one.path.unlink(missing_ok=True)
+        one.path.with_name(OVER).touch()  # or results from elsewhere would come again
     for one in too_much(ended, **limits, most_bytes=NUMBERS.log_kept_max_bytes):
         logger.info("removing the stored log %s", one.path)
         _log_remove(one.path)
@@ -87,11 +89,11 @@ def sweep(now: datetime) -> int:
 
 def _log_remove(folder: Path) -> None:
     """Remove the log of an attempt. Its results have limits of their own, so large logs of others do not cost them."""
-    if not (folder / RESULTS).exists():
+    if not any((folder / name).exists() for name in OF_RESULTS):
         shutil.rmtree(folder, ignore_errors=True)
         return
     for path in list(folder.rglob("*")):
-        if path.name != RESULTS and not path.is_dir():
+        if path.name not in OF_RESULTS and not path.is_dir():
             path.unlink(missing_ok=True)
 
 
@@ -106,7 +108,7 @@ def _attempts(folder: Path, owner: int) -> Iterator[Kept]:
         )
         for one in found:
             inside = [path for path in one.rglob("*") if path.is_file() and not path.is_symlink()]
-            files = [path.stat() for path in inside if path.name != RESULTS]
+            files = [path.stat() for path in inside if path.name not in OF_RESULTS]
             if files:
                 yield Kept(
                     one, max(stat.st_mtime for stat in files), sum(stat.st_size for stat in files), owner

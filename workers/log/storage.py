@@ -30,6 +30,8 @@ logger = logging.getLogger(__name__)
 PREFIX = "attempt-"
 # The archive with the results of an attempt, beside its log; see `workers.files.results`.
 RESULTS = "results.tar"
+# This file says that no results will come from another node or site.
+OVER = ".results-over"
 
 
 def root() -> Path:

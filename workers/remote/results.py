@@ -18,6 +18,7 @@ from typing import Any, Protocol
 
 from django.utils import timezone
 
+from capabilities.paging import under
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -26,7 +27,7 @@ from deployments.files.rules.entries import PART_BYTES, PATH_MAX
 from deployments.files.rules.results import Left, still_held
 from deployments.files.services import results_left, results_note
 from deployments.logs.rules.query import LogQuery
-from deployments.models import Allocation, Share
+from deployments.models import DOCUMENTS, Allocation, Share
 from deployments.remote.services.routing import path_at, site_of
 from deployments.rules import states
 from node.machine.rules.quantities import show_bytes
@@ -34,13 +35,11 @@ from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
 from workers.files.results import part_of, results_of
-from workers.log.storage import RESULTS, attempt_folder
+from workers.log.storage import OVER, RESULTS, attempt_folder
 from workers.remote.nodes.client import log_of, on_other_node
 
 logger = logging.getLogger(__name__)
-# Nothing more will come.
-OVER = ".results-over"
-TEXTS_MAX = 1_000
+TEXTS_MAX = DUE_MAX = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,7 +184,7 @@ def comes(allocation: Allocation, now: datetime) -> bool:
         or not allocation.attempt
         or allocation.status not in states.ALLOCATION_TERMINAL
         or not (on_other_node(allocation.node) or site_of(allocation))
-        or (allocation.ended_at or now) < now - timedelta(seconds=NUMBERS.remote_logs_late_s)
+        or (allocation.ended_at or now) < now - timedelta(seconds=NUMBERS.results_late_s)
     ):
         return False
     folder = attempt_folder(allocation, allocation.attempt)
@@ -288,7 +287,9 @@ def due(now: datetime) -> list[str]:
         spec__results__isnull=False,
         status__in=states.ALLOCATION_TERMINAL,
         attempt__gt=0,
-        ended_at__gt=now - timedelta(seconds=NUMBERS.remote_logs_late_s),
+        ended_at__gt=now - timedelta(seconds=NUMBERS.results_late_s),
     ).exclude(node=host_node())
-    rows = rows.select_related("deployment", "node").order_by("ended_at")[:1000]
-    return [row.pk for row in rows if comes(row, now)]
+    rows = (
+        rows.select_related("deployment", "node").defer(*under("deployment", DOCUMENTS)).order_by("ended_at")
+    )
+    return list(itertools.islice((row.pk for row in rows.iterator() if comes(row, now)), DUE_MAX))

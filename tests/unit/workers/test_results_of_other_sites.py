@@ -7,6 +7,7 @@ import gc
 import io
 import tarfile
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -18,12 +19,14 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.services import results_left
 from deployments.files.views import results_answer
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
 from tests.unit.workers.test_of_other_sites import Provider, here, row, there
+from workers.log import retention, storage
 from workers.log.storage import RESULTS, attempt_folder
-from workers.remote.results import fetch_if_due
+from workers.remote.results import due, fetch_if_due
 
 __all__ = ["here", "row", "there"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
@@ -103,6 +106,20 @@ def test_results_of_an_earlier_attempt_do_not_stand_in(ended: Allocation) -> Non
     assert read(ended) == "results_awaited"
     fetch_if_due(ended.pk)
     assert read(ended) == b"learned"
+
+
+def test_results_come_after_a_weekend_but_not_again_after_their_retention(
+    ended: Allocation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    Allocation.objects.update(ended_at=timezone.now() - timedelta(days=3))
+    assert due(timezone.now()) == [ended.pk]
+    fetch_if_due(ended.pk)
+    assert read(ended) == b"learned"
+    Deployment.objects.update(status=states.COMPLETED)
+    monkeypatch.setitem(NUMBERS.__dict__, "results_kept_max_bytes", 1)
+    monkeypatch.setattr(retention, "root", storage.root)
+    retention.sweep(timezone.now())
+    assert read(ended) == "no_results" and due(timezone.now()) == []
 
 
 def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there: Provider) -> None:
