@@ -13,6 +13,7 @@ from django.http import HttpResponseBase
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.exec.services import EXEC
+from deployments.files.rules.archives import sifted
 from deployments.files.services import results_left, results_source
 from deployments.logs.views import DOWNLOADS, Followed, safe_name
 from deployments.models import Allocation
@@ -41,13 +42,17 @@ def results_answer(allocation: Allocation, identity: Identity, place: str, offse
     if path is None:
         raise _missing(allocation)
     status = path.stat()
-    read = _part(source, path, _absolute(allocation, place)) if place else _read(path, offset)
+    as_stored = not place and results_left(allocation).sifted
+    if place:
+        read = _part(source, path, _absolute(allocation, place))
+    else:
+        read = _read(path, offset) if as_stored else _from(offset, sifted(_read(path, 0)))
     response = CheckedStream(
         Followed(read, threading.Event(), DOWNLOADS.take((identity.pk,))),
         check=partial(allocation_refused, allocation_id=allocation.pk, path=EXEC),
         content_type="application/x-tar",
     )
-    if not place:
+    if as_stored:
         response.headers["Content-Length"] = str(max(0, status.st_size - offset))
     response.headers["Content-Disposition"] = f'attachment; filename="{safe_name(allocation, "results")}.tar"'
     response.headers["ETag"] = f'"{status.st_mtime_ns}"'
@@ -77,6 +82,13 @@ def _read(path: Path, offset: int) -> Iterator[bytes]:
     with path.open("rb", buffering=0) as file:
         file.seek(offset)
         yield from iter(partial(file.read, CHUNK_BYTES), b"")
+
+
+def _from(offset: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    for chunk in chunks:
+        if offset < len(chunk):
+            yield chunk[offset:]
+        offset = max(0, offset - len(chunk))
 
 
 def _missing(allocation: Allocation) -> Refusal:

@@ -112,7 +112,7 @@ def _store(
         with suppress(OSError):
             target.unlink()
         return Left(left_out=(f"they could not be stored: {fault}",)), paths
-    return Left(archive.size, tuple(archive.places), tuple(archive.left_out)), lacking
+    return Left(archive.size, tuple(archive.places), tuple(archive.left_out), sifted=True), lacking
 
 
 def part_of(results: Path, place: str) -> Iterator[bytes]:

@@ -108,7 +108,7 @@ class OfSite:
 
     def note(self, found: Found) -> None:
         """Write what the other site has said on this site's timeline."""
-        results_note(self._allocation, Left(found.size, found.places, found.left_out))
+        results_note(self._allocation, Left(found.size, found.places, found.left_out, sifted=True))
 
     def _asks(self, wanted: list[tuple[int, int]]) -> Iterator[dict[str, Any]]:
         if self._peer is None:

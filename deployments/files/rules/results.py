@@ -19,12 +19,13 @@ class Left:
     """The results of an attempt.
 
     `places` has the absolute path for each path in the ensemble, empty if there was nothing. `left_out` has a sentence
-    about all that is missing.
+    about all that is missing. `sifted` is false for the archives of release 0.2, which may have harmful entries.
     """
 
     size: int = 0
     places: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
+    sifted: bool = False
 
     @property
     def held(self) -> list[str]:

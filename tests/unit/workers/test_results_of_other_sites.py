@@ -59,17 +59,18 @@ def offer(there: Provider, archive: bytes) -> None:
     there.answer = answer
 
 
+@async_to_sync
+async def body(answer: Any) -> bytes:
+    return b"".join([chunk async for chunk in answer])
+
+
 def read(allocation: Allocation) -> bytes | str:
     """Return the content of `out`, or the code of the refusal."""
     try:
         answer: Any = results_answer(allocation, allocation.owner, "out", 0)
     except Refusal as refusal:
         return refusal.code
-
-    async def body() -> bytes:
-        return b"".join([chunk async for chunk in answer])
-
-    with tarfile.open(fileobj=io.BytesIO(async_to_sync(body)())) as tar:
+    with tarfile.open(fileobj=io.BytesIO(body(answer))) as tar:
         return tar.extractfile("out").read()
 
 
@@ -130,6 +131,15 @@ def test_harmful_entries_of_another_site_are_not_stored(ended: Allocation, there
     fetch_if_due(ended.pk)
     with tarfile.open(attempt_folder(ended, 2) / RESULTS) as tar:
         assert [(one.name, one.mode) for one in tar] == [("work/out", 0o755), ("way", 0o755)]
+
+
+def test_an_archive_of_release_0_2_is_served_without_harmful_entries(ended: Allocation) -> None:
+    attempt_folder(ended, 2).mkdir(parents=True)
+    (attempt_folder(ended, 2) / RESULTS).write_bytes(archive_of("../up", "null:c", "work/out=learned").read())
+    whole, rest = (body(results_answer(ended, ended.owner, "", offset)) for offset in (0, 600))
+    with tarfile.open(fileobj=io.BytesIO(whole)) as tar:
+        assert tar.getnames() == ["work/out"]
+    assert rest == whole[600:]
 
 
 @pytest.mark.parametrize(
