@@ -11,7 +11,11 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
+from deployments.files.rules.results import still_held
+from deployments.logs.rules.frames import NOTICE
+from deployments.logs.rules.text import Piece, broken
 from dmsweb.cli.common.output import Output
+from dmsweb.cli.deployment.run import Watch
 from dmsweb.cli.deployment.waiting import tell_results
 from dmsweb.cli.files.results import Results, Wanted
 from tests.support.archives import TIME, archive_of
@@ -125,3 +129,34 @@ def test_waiting_for_a_deployment_tells_lost_results_from_unwritten_ones(
     session: Any = SimpleNamespace(output=Output(), pages=lambda *_, **params: [event])
     assert tell_results(session, {"id": "0123abcd", "status": "Completed"}) is whole
     assert f"cp '0123abcd/job:/a; reboot' .\nresults of job: {said}\n" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("notices", "left_out", "code"),
+    [([], [], 0), ([broken("the engine is away")], [], 125), ([], [still_held("/work/out")], 125)],
+)
+def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
+    notices: list[Piece],
+    left_out: list[str],
+    code: int,
+    monkeypatch: pytest.MonkeyPatch,
+    capfd: pytest.CaptureFixture[str],
+) -> None:
+    site = SimpleNamespace(log=lambda path, **params: [(NOTICE, text) for _, _, text in notices])
+    monkeypatch.setattr("dmsweb.cli.deployment.follower.Client.to", lambda *_: site)
+    lists = {
+        "/allocations/": [{"id": "a", "exit_code": 0}],
+        "/events/": [{"data": {"places": ["/work/out"], "left_out": left_out}}],
+    }
+    called: list[str] = []
+    session: Any = SimpleNamespace(
+        **dict.fromkeys(("home", "url", "token", "json")),
+        output=Output(),
+        get=lambda path: {"status": "Completed", "reason": ""},
+        pages=lambda path, **params: lists[path],
+        call=lambda behavior, payload: called.append(behavior),
+        show=lambda *_: None,
+    )
+    assert Watch(session, "0123abcd", None, results=Results(session, [])).to_the_end(remove=True) == code
+    assert called == ([] if code else ["/dms/node/deployment/delete"])
+    assert ("the deployment stays" in capfd.readouterr().err) == bool(code)
