@@ -146,6 +146,7 @@ class Unpacker:
     ) -> None:
         """Make a file or link under a name of its own, and then give it the right one."""
         arrival = Arrival(self._enter(steps[:-1]), self._new, steps[-1], "/".join(steps))
+        left_over = True
         try:
             if info.isreg():
                 self._file(tar, info, arrival, seen)
@@ -155,12 +156,13 @@ class Unpacker:
             if name := self._rules.names(arrival):
                 os.rename(arrival.new, name, src_dir_fd=arrival.folder, dst_dir_fd=arrival.folder)
                 self.files += 1
+                left_over = info.islnk()  # a rename to another name of the same file does nothing
             if name != arrival.name:
                 self._renamed[arrival.path] = name
         finally:
-            # It is also left after a rename to another name of the same file.
-            with suppress(FileNotFoundError):
-                os.unlink(arrival.new, dir_fd=arrival.folder)
+            if left_over:
+                with suppress(FileNotFoundError):
+                    os.unlink(arrival.new, dir_fd=arrival.folder)
 
     def _link(self, info: tarfile.TarInfo, arrival: Arrival, depth: int) -> str:
         """Make a link or a further name of a file. Return why it stays behind, if it does."""
@@ -202,24 +204,29 @@ class Unpacker:
         self._demand_room(arrival, info.size)
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         handle = os.open(arrival.new, flags, 0o600, dir_fd=arrival.folder)
-        with os.fdopen(handle, "wb", buffering=0) as file:
+        try:
             source = tar.extractfile(info)
             assert source is not None
             while chunk := source.read(CHUNK_BYTES):
                 left = memoryview(chunk)
                 while left:
-                    left = left[file.write(left) :]
+                    left = left[os.write(handle, left) :]
                 self.bytes += len(chunk)
                 seen(len(chunk))
+            own = os.fstat(handle)
             if self._owned:
-                status = os.fstat(arrival.folder)
-                with suppress(FileNotFoundError):
+                try:
                     status = os.lstat(arrival.name, dir_fd=arrival.folder)
-                os.fchown(handle, status.st_uid, status.st_gid)
+                except FileNotFoundError:
+                    status = os.fstat(arrival.folder)
+                if (own.st_uid, own.st_gid) != (status.st_uid, status.st_gid):
+                    os.fchown(handle, status.st_uid, status.st_gid)
             changed = _changed(info)
             os.fchmod(handle, info.mode & MODE_BITS)
             os.utime(handle, ns=(changed, changed))
-            self._written.add(os.fstat(handle).st_ino)
+            self._written.add(own.st_ino)
+        finally:
+            os.close(handle)
 
     def _demand_room(self, arrival: Arrival, size: int) -> None:
         room = self._rules.room
