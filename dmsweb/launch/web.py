@@ -20,7 +20,7 @@ from dmsweb.home import Home
 GRACE_S = 3
 TICK_S = 1.0
 FILES = 65_536
-# What uvicorn reports as faults, though they are none here.
+# Uvicorn logs these messages as faults, though they are none here.
 HARMLESS = (
     # A server may ignore the offer, and some clients make it with every request.
     "Unsupported upgrade request.",
