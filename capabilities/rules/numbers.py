@@ -141,9 +141,8 @@ class Numbers(BidNumbers):
     files_lost_s: float = 120.0  # a start waits so long for a site or node that gives no parts
     results_max_bytes: int = 32 * (1 << 30)  # of an allocation
     results_max_count: int = 1_000_000  # files and folders of an allocation
-    results_late_s: float = (
-        7 * 86_400.0
-    )  # those of another node or site are requested until so long after the end
+    # The results of another node or site are requested until so long after the end.
+    results_late_s: float = 7 * 86_400.0
     results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node
 
     # Work on other sites. The orchestrator calls its part a share, and the provider calls it a job.
