@@ -275,7 +275,9 @@ REDIS_URL = env_text("REDIS_URL") or broker_url(DMS_HOME)
 CHANNEL_LAYERS = {
     "default": {
         "BACKEND": "channels_redis.pubsub.RedisPubSubChannelLayer",
-        "CONFIG": {"hosts": [REDIS_URL], "prefix": "dms"},
+        # With this option redis-py also repeats a command once on a broken connection. Without it, the first WebSocket
+        # after a restart of Redis fails.
+        "CONFIG": {"hosts": [{"address": REDIS_URL, "retry_on_timeout": True}], "prefix": "dms"},
     }
 }
 CELERY_BROKER_URL = REDIS_URL.replace("unix://", "redis+socket://", 1)

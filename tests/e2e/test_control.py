@@ -132,6 +132,14 @@ def test_the_queue_survives_a_lost_broker(live: Site) -> None:
     working.reached(live, second, "Running")
 
 
+def test_the_first_terminal_after_a_restart_of_the_broker_opens(live: Site) -> None:
+    service = working.deploy(live, tree(0.1))
+    working.reached(live, service, "Running")
+    live.cli("exec", service, "--", "true")  # the web process now has a connection to the broker
+    working.replaced(live, "redis", working.kill(live, "redis"))
+    assert live.cli("exec", service, "--", "echo", "opened").stdout == "opened\n"
+
+
 def test_a_queued_deployment_gives_up_at_its_own_limit(live: Site) -> None:
     first = working.deploy(live, tree(0.8))
     working.reached(live, first, "Running")
