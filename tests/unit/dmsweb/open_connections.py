@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import tarfile
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -76,7 +77,8 @@ class Behind:
 
     def __init__(self, archive: Path) -> None:
         self.archive = archive
-        archive.write_bytes(b"results")
+        with tarfile.open(archive, "w") as tar:
+            tar.addfile(tarfile.TarInfo("out"))
 
     def read(self, allocation_id: str, query: Any, *, stopped: Callable[[], bool]) -> Iterator[bytes]:
         yield b"x" * (1 if query.follow else 2 << 20)
