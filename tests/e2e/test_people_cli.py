@@ -90,7 +90,7 @@ def test_an_account_and_the_link_that_lets_it_in_once(site: Site, eve: dict[str,
 def test_a_role_counts_at_once(site: Site, eve: dict[str, Any], as_eve: tuple[str, ...]) -> None:
     assert dms(site, "actor", "cmd", PRUNE, "{}", *as_eve, code=1)["capability"] == PRUNE
     given = dms(site, "user", "role", "eve", "deployer")
-    assert given == {"name": "eve", "role": "deployer", "admin": False, "did": eve["did"]}
+    assert given == {"name": "eve", "role": "deployer", "admin": False, "did": eve["did"], "ways": []}
     assert dms(site, "user", "role", "eve") == given
     # Now it is looked at what is asked, which is too little.
     assert refused(site, "actor", "cmd", PRUNE, "{}", *as_eve) == "invalid_request"
@@ -239,7 +239,9 @@ def test_with_the_site_down_what_needs_none_goes_on(site: Site, eve: dict[str, A
     renewed = dms(site, "cap", "renew", str(held))["tok"][0]["dms"]
     assert (renewed["cap"], renewed["sub"]) == ([path], {"uri": eve["did"]})
     # The renewed token stays valid after the earlier one is revoked.
-    assert dms(site, "cap", "revoke", str(held)) == {"id": held, "revoked": True}
+    revoked = dms(site, "cap", "revoke", str(held))
+    assert [way["Capabilities"] for way in revoked.pop("ways")] == [[path]]
+    assert revoked == {"id": held, "revoked": True}
     assert dms(site, "cap", "check", "--who", "eve", "--can", path)["Allowed"]
     assert refused(site, "cap", "renew", str(held)) == "token_revoked"
     assert refused(site, "actor", "cmd", HELLO) == "site_down"
