@@ -29,6 +29,7 @@ def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deploymen
     token = site.json("user", "token", "follower")["token"]
     words = [str(ROOT / "dms"), "--url", site.url, "--token", token, "logs", "--follow", deployment]
     environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+    of_other_tests = len(site.log("web"))
     with subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as command:
         try:
             assert command.stdout is not None and command.stdout.readline() == b"tick\n"
@@ -36,7 +37,7 @@ def test_a_followed_log_ends_with_the_account_and_says_why(site: Site, deploymen
             assert b"does not accept the token" in command.communicate(timeout=60)[1]
         finally:
             command.kill()
-    log = (site.home / "log" / "web.log").read_text()
+    log = site.log("web")[of_other_tests:]
     assert "is broken off" in log and "without completing" not in log
     shut_down(site, deployment)
 
