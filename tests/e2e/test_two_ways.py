@@ -91,9 +91,7 @@ def test_without_the_host_a_site_goes_on_over_https_and_says_so():
         assert "/ip4/" not in said["listen_addr"]
         assert "only HTTPS" in site.json("status")["network"]
         assert "network" not in {one["name"] for one in site.json("status")["processes"]}
-        refused = site.cli("peers", "dht", check=False)
-        assert refused.returncode == 1
-        assert "no libp2p host runs here" in refused.stderr
+        assert site.cli("peers", "dht").stdout == "(none)\n"
 
 
 def test_the_host_of_a_lone_site_starts_with_the_first_other_site():
