@@ -18,7 +18,7 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
-from deployments.models import Allocation
+from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
 from deployments.services.advance import deployment_advance
@@ -83,6 +83,9 @@ class Things:
         keys = {
             "volumes": str(volume.pk),
             "images": str(image.pk),
+            "events": str(DeploymentEvent.objects.filter(deployment=self.deployment).latest("pk").pk),
+            "bid-requests": str(BidRequest.objects.get(deployment=self.deployment).pk),
+            "bids": str(Bid.objects.get(request__deployment=self.deployment).pk),
             "open": address_of(self.allocation, 1).name,
         }
         self.scene = Scene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
