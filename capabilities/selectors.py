@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 from dataclasses import dataclass
-from datetime import datetime
 from typing import Any
 
 from django.db import connection
@@ -14,7 +13,6 @@ from django.utils import timezone
 from capabilities.anchor.rules.anchors import Anchors
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.models import Anchor, AuditEntry, Identity, Token
-from capabilities.repeated import Repeated
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.rules import tokens
@@ -80,16 +78,11 @@ def forget() -> None:
         _parsed.clear()
 
 
-@Repeated
-def _issued_to(did: str, now: datetime) -> QuerySet[Token, tuple[int, Any]]:
-    rows = Token.objects.filter(subject=did, context="", revoked_at=None, expires_at__gt=now)
-    return rows.values_list("pk", "document")
-
-
 def tokens_of(did: str) -> tuple[tokens.Token, ...]:
     """Return the valid tokens that this site issued to `did`, without those for use on other sites."""
     held = []
-    for pk, document in _issued_to(did, timezone.now()):
+    rows = Token.objects.filter(subject=did, context="", revoked_at=None, expires_at__gt=timezone.now())
+    for pk, document in rows.values_list("pk", "document"):
         token = _parsed.get(pk)
         if token is None or token.subject != did:
             token = tokens.Token.parse(document)

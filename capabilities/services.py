@@ -8,7 +8,6 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from django.db import transaction
-from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities import selectors
@@ -20,7 +19,6 @@ from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey, Signer
 from capabilities.models import Anchor, AuditEntry, Identity, Token
 from capabilities.people.rules import SEES_ALL
-from capabilities.repeated import Repeated
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS, moment_of
@@ -33,14 +31,9 @@ if TYPE_CHECKING:
     from django.contrib.auth.models import AbstractUser
 
 
-@Repeated
-def _identity_of_user(user_id: int) -> QuerySet[Identity]:
-    return Identity.objects.filter(user_id=user_id)
-
-
 def identity_for_user(user: AbstractUser) -> Identity:
     """Return the user's identity. The first call creates it with a new key."""
-    existing = _identity_of_user.first(user.pk)
+    existing = Identity.objects.filter(user_id=user.pk).first()
     if existing is not None:
         return existing
     key = PrivateKey.generate()

@@ -10,7 +10,6 @@ from uuid import UUID
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -37,20 +36,19 @@ from node.models import (
 
 def host_node() -> Node:
     """Return the node whose key is the site's: the first one, made by `./dms up`."""
-    node = _first_node.first(None, "")
+    node = _first_node()
     if node is None:
         raise Refusal("not_found", "this site has no node yet", status=404, hint=f"start the site: {DMS} up")
     return node
 
 
-@Repeated
-def _first_node(key: UUID | None, name: str) -> QuerySet[Node]:
+def _first_node(key: UUID | None = None, name: str = "") -> Node | None:
     nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
     if key:
         nodes = nodes.filter(pk=key)
     elif name:
         nodes = nodes.filter(name=name)
-    return nodes[:1]
+    return nodes.first()
 
 
 def node_option(node: Node) -> str:
@@ -80,7 +78,7 @@ def node_named(text: str) -> Node:
 def local_node() -> Node:
     """Return the node this process acts for: by DMS_NODE_ID, by DMS_NODE (a name), else the site's first."""
     key, name = os.environ.get("DMS_NODE_ID", ""), os.environ.get("DMS_NODE", "")
-    node = _first_node.first(UUID(key) if key else None, name)
+    node = _first_node(UUID(key) if key else None, name)
     if node is None:
         what = f"node {key or name} not found" if key or name else "this site has no node yet"
         raise Refusal("not_found", what, status=404, hint=f"start the site: {DMS} up")
@@ -113,18 +111,12 @@ def busy_share(node: Node, now: datetime) -> float | None:
     The result is the higher of the newest sample and the mean of the last `cpu_sustained_s`. So a machine that is
     busy now ranks below an idle one, and so does one that is idle only for a moment.
     """
-    recent = _busy(now, node.pk)
+    samples = UsageSample.objects.filter(node=node, at__gt=now - timedelta(seconds=NUMBERS.cpu_sustained_s))
+    recent = list(samples.order_by("-at").values_list("cpu_percent", flat=True))
     if not recent:
         sample = latest_sample(node)
         recent = [sample.cpu_percent] if sample else []
     return min(1.0, max(recent[0], sum(recent) / len(recent)) / 100) if recent else None
-
-
-@Repeated
-def _busy(now: datetime, node_id: UUID) -> QuerySet[UsageSample, float]:
-    since = now - timedelta(seconds=NUMBERS.cpu_sustained_s)
-    rows = UsageSample.objects.filter(node=node_id, at__gt=since)
-    return rows.order_by("-at").values_list("cpu_percent", flat=True)
 
 
 def onboarded(node: Node) -> Resources | None:

@@ -13,8 +13,6 @@ from django.apps import apps
 from django.core.exceptions import ObjectDoesNotExist
 from django.db import models
 
-from capabilities.repeated import Repeated
-
 State = Mapping[str, Any]
 Row = tuple[type[models.Model], object]
 DID = "did:"
@@ -48,8 +46,7 @@ class Names:
             keys = {key for key in unknown[model] if (model, key) not in self.rows}
             if not keys:
                 continue
-            # Most entries name one row of each model.
-            for row in _one_named(model, *keys) if len(keys) == 1 else _named(model, *keys):
+            for row in _named(model, keys):
                 self.keep(row)
                 for name in _around(model):
                     # Read no name that is not wanted: that could need further queries.
@@ -81,14 +78,11 @@ def _around(model: type[models.Model]) -> list[str]:
     return [one.name for one in model._meta.concrete_fields if one.is_relation]
 
 
-def _named(model: type[models.Model], *keys: object) -> models.QuerySet[Any]:
+def _named(model: type[models.Model], keys: set[object]) -> models.QuerySet[Any]:
     """Return rows with those that they refer to, and without their long columns."""
     around = _around(model)
     rows = model._base_manager.filter(pk__in=keys).select_related(*around)
     return rows.defer(*(name for name in getattr(model, "not_recorded", ()) if name not in around))
-
-
-_one_named = Repeated(_named)
 
 
 def references(model: type[models.Model]) -> dict[str, type[models.Model]]:

@@ -8,7 +8,6 @@ from datetime import timedelta
 from typing import Any
 
 from django.db import IntegrityError, transaction
-from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.audit.rules import Fault, Seal, chain_faults, digest, entry_faults, leaf, pack, signed_bytes
@@ -16,7 +15,6 @@ from capabilities.audit.selectors import COLUMNS
 from capabilities.key import custody
 from capabilities.key.rules.did import key_of
 from capabilities.models import AuditEntry, AuditSeal
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_identity
 
@@ -53,13 +51,8 @@ def seal_next() -> int:
     return sealed
 
 
-@Repeated
-def _unsealed() -> QuerySet[AuditEntry, int]:
-    return AuditEntry.objects.filter(seal=None).values_list("pk", flat=True)[:1]
-
-
 def _seal_batch() -> int:
-    if not _unsealed():
+    if not AuditEntry.objects.filter(seal=None).exists():
         return 0
     key = custody.node_signer()
     try:

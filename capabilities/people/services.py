@@ -6,11 +6,10 @@ import re
 from typing import Any
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Q
 
 from capabilities.models import Identity
 from capabilities.people.models import JoinRequest, Membership, Organisation, Role, Team, TeamMembership
-from capabilities.repeated import Repeated
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from capabilities.services import is_root
@@ -20,20 +19,12 @@ NAME = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")
 MANAGERS = (Membership.Level.OWNER, Membership.Level.ADMIN)
 
 
-@Repeated
-def _teams(identity_id: int) -> QuerySet[TeamMembership, int]:
-    return (
-        TeamMembership.objects.filter(identity_id=identity_id)
-        .order_by("team_id")
-        .values_list("team_id", flat=True)
-    )
-
-
 def team_ids(identity: Identity) -> tuple[int, ...]:
     """Return the ids of the identity's teams, read once per request (see `capabilities.services.remember`)."""
     kept: tuple[int, ...] | None = identity.__dict__.get("_teams")
     if kept is None:
-        kept = tuple(_teams(identity.pk))
+        memberships = TeamMembership.objects.filter(identity_id=identity.pk).order_by("team_id")
+        kept = tuple(memberships.values_list("team_id", flat=True))
         if "_remembers" in identity.__dict__:
             identity.__dict__["_teams"] = kept
     return kept

@@ -6,10 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from django.db.models import QuerySet
-
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.models import Bid, Deployment, PriceLimit
 from deployments.placement.plan import plan
@@ -32,14 +29,9 @@ class Question:
     why: str = ""
 
 
-@Repeated
-def _limit(identity_id: int) -> QuerySet[PriceLimit]:
-    return PriceLimit.objects.filter(identity=identity_id)
-
-
 def limit_of(identity: Identity) -> Money | None:
     """Return the amount above which a person wants to be asked; None if they never do."""
-    row = _limit.first(identity.pk)
+    row = PriceLimit.objects.filter(identity=identity).first()
     return Money.parse({"amount": row.amount, "currency": row.currency}) if row else None
 
 

@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Q
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.ensemble.model import Ensemble
@@ -27,14 +26,9 @@ def limits_in(row: Quota | None) -> Limits:
     return Limits(**{name: getattr(row, name) for name in NOTHING.document()}) if row else NOTHING
 
 
-@Repeated
-def _limiting(identity_id: int) -> QuerySet[Quota, Quota]:
-    return Quota.objects.filter(Q(identity=identity_id) | Q(identity=None))
-
-
 def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
     """Return the limits that apply to an account, those set only for it, and those for everybody."""
-    rows = {row.identity_id: row for row in _limiting(identity.pk)}
+    rows = {row.identity_id: row for row in Quota.objects.filter(Q(identity=identity) | Q(identity=None))}
     own, everybody = limits_in(rows.get(identity.pk)), limits_in(rows.get(None))
     return own.over(everybody), own, everybody
 

@@ -13,14 +13,12 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
-from uuid import UUID
 
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.paging import under
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.failures import LIMITS, failed, failure_line
 from deployments.allocation.rules.health import UNREADY, ready
@@ -63,15 +61,11 @@ CLEAN_UP = "workers.tasks.execute.clean_up"
 
 def under_way(node: Node) -> list[str]:
     """Return the node's deployments that may be able to advance, without those that simply run or start."""
-    return _under_way(timezone.now(), node.pk)
-
-
-@Repeated
-def _under_way(now: datetime, node_id: UUID) -> QuerySet[Deployment, str]:
+    now = timezone.now()
     alive = Allocation.objects.filter(deployment=OuterRef("pk")).exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
-    unfinished = Deployment.objects.filter(orchestrator=node_id, status__in=states.UNFINISHED)
+    unfinished = Deployment.objects.filter(orchestrator=node, status__in=states.UNFINISHED)
     waiting = unfinished.exclude(Q(status=states.RUNNING, stop_wanted=False) & Exists(alive))
     if not NUMBERS.restore_provisioning_s:
         # While all allocations only have to start, there is no other step before the deadline.
@@ -82,7 +76,7 @@ def _under_way(now: datetime, node_id: UUID) -> QuerySet[Deployment, str]:
         waiting = waiting.exclude(starting & Exists(alive) & ~Exists(begun))
     # Queued deployments are left out too: `queue.next_ones` returns them when it is their turn.
     waiting = waiting.exclude(in_queue() & Q(queue_until__gt=now))
-    return waiting.order_by("created_at").values_list("pk", flat=True)
+    return list(waiting.order_by("created_at").values_list("pk", flat=True))
 
 
 @about("deployment")
@@ -94,11 +88,11 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
     usage: Mapping[str, Any] | None = None
     status = ""
     for _ in range(STEPS_MAX):
-        peek = status or _status.first(deployment_id)
+        peek = status or Deployment.objects.filter(pk=deployment_id).values_list("status", flat=True).first()
         if peek in PLACING and usage is None and OUTSIDE.probe is not None:
             usage = OUTSIDE.probe.usage()
         with transaction.atomic():
-            deployment = _locked.first(deployment_id, peek in PLACING)
+            deployment = _locked(deployment_id, placing=peek in PLACING).first()
             if deployment is None:
                 return ""
             moved = _step(deployment, usage, has_room=has_room)
@@ -108,13 +102,7 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
     return status
 
 
-@Repeated
-def _status(deployment_id: str) -> QuerySet[Deployment, str]:
-    return Deployment.objects.filter(pk=deployment_id).values_list("status", flat=True)
-
-
-@Repeated
-def _locked(deployment_id: str, placing: bool) -> QuerySet[Deployment]:
+def _locked(deployment_id: str, *, placing: bool) -> QuerySet[Deployment]:
     """Lock the deployment's row and return it, with the long columns and the related rows that only placing needs."""
     # Most deployments have no part on other sites, and need no questions about them.
     shared = Exists(Share.objects.filter(deployment=OuterRef("pk")))
@@ -309,7 +297,6 @@ def _update(deployment: Deployment, usage: Mapping[str, Any] | None) -> bool:
     return _provision(deployment, whole=not redeploy.missing_nodes(deployment, ensemble))
 
 
-@Repeated
 def _by_level(deployment_id: str) -> QuerySet[Allocation, Any]:
     """Return only the columns that decide what starts: every start of an allocation leads here."""
     fields = (
@@ -322,7 +309,7 @@ def _by_level(deployment_id: str) -> QuerySet[Allocation, Any]:
 
 def _provision(deployment: Deployment, *, whole: bool = True) -> bool:
     """Start placed allocations, level by level; the deployment can be Running only if all are placed (`whole`)."""
-    found = _by_level(deployment.pk)
+    found = list(_by_level(deployment.pk))
     rows = deployment.allocations.defer("spec")
     if deployment.status == states.UPDATING:
         # Allocations that end during an update are dealt with when the deployment is Running again.

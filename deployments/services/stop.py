@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Any
-from uuid import UUID
 
 from django.db.models import QuerySet
 
-from capabilities.repeated import Repeated
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment
 from deployments.queue.rules.demand import LASTS
@@ -40,7 +37,7 @@ def overdue_stop(node: Node, now: datetime) -> int:
     A deployment with only tasks then counts as failed, because its tasks did not complete.
     """
     asked = 0
-    for row in _limited(node.pk):
+    for row in _running(node).filter(ensemble__V1__max_runtime__gt=0):
         limit_s = Ensemble.from_document(row.ensemble).max_runtime_s
         if row.running_at is None or not limit_s or now < row.running_at + timedelta(seconds=limit_s):
             continue
@@ -58,7 +55,7 @@ def _outlasting_stop(node: Node, now: datetime) -> int:
     deadline.
     """
     asked = 0
-    for row in _announced(node.pk):
+    for row in _running(node).filter(demand__lasts_s__gt=0).exclude(site=""):
         limit_s = row.demand[LASTS]
         if now < max(row.running_at or now, row.deadline_at) + timedelta(seconds=limit_s):
             continue
@@ -68,35 +65,19 @@ def _outlasting_stop(node: Node, now: datetime) -> int:
     return asked
 
 
-@Repeated
-def _limited(node_id: UUID) -> QuerySet[Deployment, Deployment]:
-    rows = Deployment.objects.filter(
-        in_phase(states.RUNNING), orchestrator=node_id, stop_wanted=False, ensemble__V1__max_runtime__gt=0
-    )
-    return rows.exclude(running_at=None)
-
-
-@Repeated
-def _announced(node_id: UUID) -> QuerySet[Deployment, Deployment]:
-    rows = Deployment.objects.filter(
-        in_phase(states.RUNNING), orchestrator=node_id, stop_wanted=False, demand__lasts_s__gt=0
-    )
-    return rows.exclude(site="").exclude(running_at=None)
-
-
-@Repeated
-def _limited_allocations(node_id: UUID) -> QuerySet[Allocation, tuple[Any, ...]]:
-    rows = Allocation.objects.filter(
-        node=node_id, status=Allocation.Status.RUNNING, stop_wanted=False, spec__max_runtime__gt=0
-    )
-    return rows.values_list("executor", "execution_id", "spec__max_runtime", "started_at")
-
-
 def overdue_allocations(node: Node, now: datetime) -> list[tuple[str, str, str]]:
     """Return the attempts on the node that have reached their `max_runtime`: executor, execution id and reason."""
     found = []
-    for executor, execution_id, limit_ns, started_at in _limited_allocations(node.pk):
+    limited = Allocation.objects.filter(
+        node=node, status=Allocation.Status.RUNNING, stop_wanted=False, spec__max_runtime__gt=0
+    ).values_list("executor", "execution_id", "spec__max_runtime", "started_at")
+    for executor, execution_id, limit_ns, started_at in limited:
         limit_s = int(limit_ns) / 1e9
         if started_at is not None and now >= started_at + timedelta(seconds=limit_s):
             found.append((executor, execution_id, f"it has run for {limit_s:g} s, its max_runtime"))
     return found
+
+
+def _running(node: Node) -> QuerySet[Deployment]:
+    rows = Deployment.objects.filter(in_phase(states.RUNNING), orchestrator=node, stop_wanted=False)
+    return rows.exclude(running_at=None)

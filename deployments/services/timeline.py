@@ -10,7 +10,6 @@ from typing import Any
 from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.repeated import Repeated
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED, outcome_of
@@ -44,7 +43,6 @@ def record(
     )
 
 
-@Repeated
 def notices_of(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:
     """Return the data of the notices on a deployment's timeline, the oldest first."""
     rows = DeploymentEvent.objects.filter(deployment=deployment_id, kind="notice")

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from django.db.models import QuerySet
-
 from capabilities.models import Identity
 from capabilities.people.models import Membership
 from capabilities.people.services import team_lacks
-from capabilities.repeated import Repeated
 from deployments.models import Deployment
 from deployments.sharing.models import Sharing
 from deployments.sharing.rules import Level
@@ -24,11 +21,6 @@ class Party:
     team: bool = False
 
 
-@Repeated
-def _levels(identity_id: int) -> QuerySet[Sharing, tuple[str, str]]:
-    return Sharing.objects.filter(identity_id=identity_id).values_list("deployment_id", "level")
-
-
 def levels_of(identity: Identity) -> dict[str, Level]:
     """Return the deployments that other people share with the identity, by id, with the level.
 
@@ -36,7 +28,8 @@ def levels_of(identity: Identity) -> dict[str, Level]:
     """
     kept: dict[str, Level] | None = identity.__dict__.get("_shared")
     if kept is None:
-        kept = {key: Level(level) for key, level in _levels(identity.pk)}
+        rows = Sharing.objects.filter(identity_id=identity.pk).values_list("deployment_id", "level")
+        kept = {key: Level(level) for key, level in rows}
         if "_remembers" in identity.__dict__:
             identity.__dict__["_shared"] = kept
     return kept

@@ -8,12 +8,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
 
 from capabilities.caller import identity_of
-from capabilities.repeated import Repeated
 from capabilities.services import is_root
 from node.actors.invocation import may
 from node.models import Node
@@ -95,14 +93,9 @@ def site(request: HttpRequest) -> dict[str, Any]:
     } | bar()
 
 
-@Repeated
-def _first_node() -> QuerySet[Node]:
-    return Node.objects.select_related("onboarding").order_by("created_at")[:1]
-
-
 def bar() -> dict[str, Any]:
     """Return the node and its state for the bar."""
-    node = _first_node.first()
+    node = Node.objects.select_related("onboarding").order_by("created_at").first()
     return {"bar_node": node, "bar_state": node_state(node)}
 
 

@@ -10,7 +10,6 @@ from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, Team
 from capabilities.people.services import identity_named, team_get
-from capabilities.repeated import Repeated
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
@@ -39,14 +38,9 @@ def _rows(node_id: UUID, person_id: int | None) -> QuerySet[Allowance]:
     return Allowance.objects.filter(theirs, node=node_id)
 
 
-@Repeated
-def _texts(node_id: UUID, person_id: int | None) -> QuerySet[Allowance, str]:
-    return _rows(node_id, person_id).values_list("allowance", flat=True)
-
-
 def allowed_to(node: Node, asker: Identity) -> frozenset[str]:
     """Return the allowances of a node that apply to `asker`, as texts."""
-    return frozenset(_texts(node.pk, _person(asker)))
+    return frozenset(_rows(node.pk, _person(asker)).values_list("allowance", flat=True))
 
 
 def rows_shown(node: Node, asker: Identity, *, every: bool) -> QuerySet[Allowance]:

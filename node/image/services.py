@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet, Sum
+from django.db.models import Sum
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
@@ -88,14 +86,9 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
 
 def images_held(node: Node) -> tuple[int, int]:
     """Return the bytes that the site's images hold on the node: those of images in use, and those of unused ones."""
-    found = dict(_held(node.pk))
+    rows = Image.objects.filter(node=node, brought=True, state=State.HERE).order_by()
+    found = dict(rows.values_list("busy").annotate(sum=Sum("counted_bytes")))
     return found.get(True, 0), found.get(False, 0)
-
-
-@Repeated
-def _held(node_id: UUID) -> QuerySet[Image, tuple[bool, int]]:
-    rows = Image.objects.filter(node=node_id, brought=True, state=State.HERE).order_by()
-    return rows.values_list("busy").annotate(sum=Sum("counted_bytes"))
 
 
 def demand_image_room(node: Node, owner_id: int | None, size_bytes: int) -> None:

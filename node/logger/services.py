@@ -6,14 +6,11 @@ import logging
 import threading
 from collections.abc import Mapping
 from typing import Any
-from uuid import UUID
 
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, transaction
-from django.db.models import QuerySet
 
 from capabilities.key import custody
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.logger.rules.lines import Writer
@@ -83,13 +80,6 @@ def apply(config: LoggerConfig) -> None:
     TRACES.configure(config)
 
 
-@Repeated
-def _changed(node_id: UUID, seen: int) -> QuerySet[LoggerSettings, int]:
-    """Return the version of the node's settings if it is another one than `seen`."""
-    rows = LoggerSettings.objects.filter(node=node_id).exclude(version=seen)
-    return rows.values_list("version", flat=True)
-
-
 class SettingsWatch(threading.Thread):
     """Reads the row every `logger_look_s` and applies it when it has changed."""
 
@@ -112,7 +102,7 @@ class SettingsWatch(threading.Thread):
             if self._node is None:
                 self._node = local_node()
                 Writer.node = self._node.identity.did
-            if _changed(self._node.pk, self.seen):
+            if LoggerSettings.objects.filter(node=self._node).exclude(version=self.seen).exists():
                 config, self.seen = present(self._node)
                 apply(config)
         except (DatabaseFault, Refusal) as error:

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
-from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Q, QuerySet, Sum
+from django.db.models import Q, Sum
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from node.machine.signals import freed
 from node.models import Node, Volume
 from node.pages.live import changed
@@ -87,15 +85,10 @@ def charges_on(node: Node) -> dict[str, int]:
 
 def volumes_bytes(node: Node, owner: Identity | None = None) -> int:
     """Return the bytes in the node's volumes, or in those of `owner`, with which no running allocation is charged."""
-    return sum(held for _, held in _settled(node.pk, owner.pk if owner else None))
-
-
-@Repeated
-def _settled(node_id: UUID, owner_id: int | None) -> QuerySet[Volume, tuple[UUID, int]]:
-    rows = Volume.objects.filter(node=node_id).order_by()
-    if owner_id is not None:
-        rows = rows.filter(owner=owner_id)
-    return rows.values_list("node").annotate(sum=Sum("settled_bytes"))
+    rows = Volume.objects.filter(node=node)
+    if owner is not None:
+        rows = rows.filter(owner=owner)
+    return rows.aggregate(held=Sum("settled_bytes"))["held"] or 0
 
 
 def volumes_of(owners: Iterable[Identity]) -> dict[int, int]:

@@ -16,7 +16,6 @@ from django.utils import timezone
 from capabilities import services
 from capabilities.key import custody
 from capabilities.key.rules.keys import PrivateKey
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -186,13 +185,10 @@ def _late(now: datetime) -> QuerySet[Node]:
     return rows.filter(left_at=None, lost_at=None, last_seen_at__lt=now - PATIENCE)
 
 
-_late_nodes = Repeated(_late)
-
-
 def newly_lost(now: datetime) -> list[Node]:
     """Mark the nodes that are newly lost, and return them."""
     found = []
-    for node in _late_nodes(now):
+    for node in _late(now):
         with transaction.atomic():
             # A single conditional UPDATE: a heartbeat that came in the meantime wins.
             if _late(now).filter(pk=node.pk).update(lost_at=now):

@@ -64,7 +64,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
             # This question also proves that the start is alive: a provision script may be silent for minutes.
             last = now
             renew(allocation, lease_s=NUMBERS.step_lease_s)
-        return bool(must_stop(allocation.pk))
+        return must_stop(allocation.pk)
 
     mounted = mounts(
         [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")],

@@ -35,7 +35,7 @@ from deployments.allocation.services.lifecycle import (
     with_execution,
 )
 from deployments.allocation.services.recovery import containers_kept, kept_of, noted_as_running_before
-from deployments.allocation.services.uptime import allocations_up, executions_settling
+from deployments.allocation.services.uptime import allocations_up, settling
 from deployments.ensemble.document import allocation_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP
 from deployments.models import Allocation, Deployment
@@ -261,7 +261,7 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
 def settle(deployment_id: str) -> None:
     """Note which of the deployment's allocations on this node are up: they still run after their settling time."""
     (node_id, _), now = local_ids(), timezone.now()
-    due = executions_settling(now, node_id, deployment_id)
+    due = settling(node_id, now).filter(deployment=deployment_id).values_list("execution_id", flat=True)
     if not due:
         return  # the sweep and the timer both lead here
     for execution_id in due:
@@ -275,7 +275,7 @@ def settle(deployment_id: str) -> None:
 def collect(execution_id: str) -> None:
     """If the execution has ended, store its cause and its log, and remove it. Every event and sweep calls this."""
     ENDED_EARLY.add(execution_id)  # before the row is read, or a start that ends right now would miss it
-    allocation = with_execution.first(execution_id)
+    allocation = with_execution(execution_id)
     if allocation is not None and allocation.status == Allocation.Status.PENDING:
         return
     ENDED_EARLY.discard(execution_id)

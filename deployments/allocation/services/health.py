@@ -9,10 +9,8 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet
 from django.utils import timezone
 
-from capabilities.repeated import Repeated
 from deployments.allocation.rules import health
 from deployments.allocation.services.recovery import group_goes_on
 from deployments.ensemble.model import KEEP
@@ -59,13 +57,8 @@ def first_health(spec: Mapping[str, Any]) -> dict[str, Any]:
 
 def checked_on(node_id: UUID) -> list[Checked]:
     """Return the allocations to check on a node: they run, have a health check, and nobody has asked to stop them."""
-    return [Checked(*row) for row in _checked(node_id)]
-
-
-@Repeated
-def _checked(node_id: UUID) -> QuerySet[Allocation, tuple[Any, ...]]:
     rows = Allocation.objects.filter(node_id=node_id, status=Allocation.Status.RUNNING, stop_wanted=False)
-    return rows.exclude(health=health.NONE).order_by().values_list(*FIELDS)
+    return [Checked(*row) for row in rows.exclude(health=health.NONE).order_by().values_list(*FIELDS)]
 
 
 def specs_of(allocation_ids: Iterable[str]) -> dict[str, Mapping[str, Any]]:

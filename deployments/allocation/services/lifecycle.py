@@ -17,7 +17,6 @@ from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.paging import under
-from capabilities.repeated import Repeated
 from deployments.allocation.rules.failures import failed
 from deployments.allocation.rules.health import IMAGE_CHECK
 from deployments.allocation.services.health import first_health
@@ -85,7 +84,7 @@ def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | 
     taken = free.filter(due_alone(now)).update(lease_until=lease)
     if not taken and row.exclude(restart_why="").exists():
         taken = free.filter(due(now)).update(lease_until=lease)
-    return _with_id.first(allocation_id) if taken else None
+    return with_all(row).first() if taken else None
 
 
 def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
@@ -94,21 +93,14 @@ def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
     return joined.defer(*under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
 
 
-@Repeated
-def _with_id(allocation_id: str) -> QuerySet[Allocation]:
-    return with_all(Allocation.objects.filter(pk=allocation_id))
-
-
-@Repeated
-def with_execution(execution_id: str) -> QuerySet[Allocation]:
+def with_execution(execution_id: str) -> Allocation | None:
     """Return the allocation whose current attempt is this execution, with the rows that `with_all` joins."""
-    return with_all(Allocation.objects.filter(execution_id=execution_id))
+    return with_all(Allocation.objects.filter(execution_id=execution_id)).first()
 
 
-@Repeated
-def must_stop(allocation_id: str) -> QuerySet[Allocation, str]:
-    """Return the allocation's id if somebody has asked to stop it."""
-    return Allocation.objects.filter(pk=allocation_id, stop_wanted=True).values_list("pk", flat=True)
+def must_stop(allocation_id: str) -> bool:
+    """Return whether somebody has asked to stop the allocation."""
+    return Allocation.objects.filter(pk=allocation_id, stop_wanted=True).exists()
 
 
 def claim_end(allocation: Allocation, *, now: datetime, lease_s: float) -> bool:
@@ -147,14 +139,9 @@ def ending_continues(allocation: Allocation, progress: str, *, lease_s: float) -
     announce(allocation.deployment, [allocation.node_id])
 
 
-@Repeated
-def _lock(deployment_id: str) -> QuerySet[Deployment, str]:
+def _lock(deployment_id: str) -> None:
     """Lock the deployment's row before the allocation's. `advance` uses this order, and another would deadlock."""
-    return (
-        Deployment.objects.select_for_update(no_key=True)
-        .filter(pk=deployment_id)
-        .values_list("pk", flat=True)
-    )
+    Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).values_list("pk").first()
 
 
 def allocation_started(
@@ -306,12 +293,8 @@ def terminate_pending(deployment: Deployment) -> None:
 
 def unfinished_on(node_id: UUID) -> list[tuple[str, bool]]:
     """Return the allocations of a node that wait for a worker, each with whether it is to be stopped."""
-    return _unfinished_on(timezone.now(), node_id)
-
-
-@Repeated
-def _unfinished_on(now: datetime, node_id: UUID) -> QuerySet[Allocation, tuple[str, bool]]:
-    return (
+    now = timezone.now()
+    return list(
         Allocation.objects.filter(node_id=node_id)
         .filter(due(now))
         .exclude(status__in=states.ALLOCATION_TERMINAL)

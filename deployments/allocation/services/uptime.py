@@ -14,7 +14,6 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Q, QuerySet
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
 from deployments.allocation.rules.failures import OF_THE_MACHINE, explain, failed
@@ -44,27 +43,16 @@ def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
     return running.filter(first | again)
 
 
-@Repeated
 def deployments_settling(now: datetime, node_id: UUID) -> QuerySet[Allocation, str]:
     """Return the deployments that have such allocations."""
     return settling(node_id, now).order_by().values_list("deployment_id", flat=True).distinct()
 
 
-@Repeated
-def executions_settling(now: datetime, node_id: UUID, deployment_id: str) -> QuerySet[Allocation, str]:
-    """Return the executions of such allocations in one deployment."""
-    return settling(node_id, now).filter(deployment=deployment_id).values_list("execution_id", flat=True)
-
-
-@Repeated
-def _locked(deployment_id: str) -> QuerySet[Deployment]:
-    return Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).defer(*DOCUMENTS)
-
-
 def allocations_up(deployment_id: str, node_id: UUID, now: datetime) -> bool:
     """Mark the allocations that have run for long enough as up. Return False if there are none."""
     with transaction.atomic():
-        deployment = _locked.first(deployment_id)
+        locked = Deployment.objects.select_for_update(no_key=True).defer(*DOCUMENTS)
+        deployment = locked.filter(pk=deployment_id).first()
         if deployment is None:
             return False
         rows = settling(node_id, now).filter(deployment=deployment)

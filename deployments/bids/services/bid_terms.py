@@ -8,10 +8,7 @@ from typing import Any
 from urllib.parse import urlsplit
 from uuid import UUID
 
-from django.db.models import QuerySet
-
 from capabilities.key.custody import node_key
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import Terms, bid_sign, refusal_sign
@@ -138,12 +135,7 @@ def hosts_of(nodes: Iterable[Node], host: Node | None = None) -> dict[UUID, str]
     return found
 
 
-@Repeated
-def _newest_results(node_id: UUID) -> QuerySet[BenchmarkRun, Any]:
-    rows = BenchmarkRun.objects.filter(node=node_id, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
-    return rows.values_list("results", flat=True)[:1]
-
-
 def _speed(node: Node) -> float | None:
-    figure = (_newest_results.first(node.pk) or {}).get("cpu_single") or {}
+    runs = BenchmarkRun.objects.filter(node=node, status=BenchmarkRun.Status.DONE).order_by("-asked_at")
+    figure = (runs.values_list("results", flat=True).first() or {}).get("cpu_single") or {}
     return float(figure["value"]) / COMMON_CORE if "value" in figure else None

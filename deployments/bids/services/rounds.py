@@ -13,7 +13,6 @@ from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import LATER_FEATURES, Requested
@@ -133,15 +132,9 @@ def _lock(
             found[asked.name].append(line(reason, subject=asked.name, peer=node.name))
 
 
-@Repeated
-def own_nodes() -> QuerySet[Node]:
+def own_nodes() -> list[Node]:
     """Return this site's nodes, the host node first."""
-    return Node.objects.select_related("identity").order_by("created_at", "pk")
-
-
-@Repeated
-def _peers() -> QuerySet[Peer, Peer]:
-    return Peer.objects.order_by("pk")
+    return list(Node.objects.select_related("identity").order_by("created_at", "pk"))
 
 
 def sites_to_ask(
@@ -151,7 +144,7 @@ def sites_to_ask(
 
     `without` names sites to leave out, each with the reason.
     """
-    peers = _peers()
+    peers = Peer.objects.order_by("pk")
     if not peers:
         return [], {}
     now_ns = time.time_ns()
@@ -306,7 +299,6 @@ def round_end(request: BidRequest, now: datetime) -> None:
     BidRequest.objects.filter(pk=request.pk).update(decided=True, closed_at=request.closed_at or now)
 
 
-@Repeated
 def rounds_uncollected(now: datetime) -> QuerySet[BidRequest, int]:
     """Return the open rounds that should be collected by now: their worker has died or was never told."""
     before = now - timedelta(seconds=NUMBERS.sites_sweep_s)

@@ -21,7 +21,7 @@ def resources_freed(node: Node) -> None:
     """Complete a drain and advance queued deployments, where that is now possible."""
     if node.draining_at is not None and node.drained_at is None:
         drained(node, timezone.now())
-    if not queue.first_waiting(node.pk):
+    if not queue.waiting(node).exists():
         return
     following = queue.next_ones(node, usage_of(node))
     for deployment_id in following.fitting:

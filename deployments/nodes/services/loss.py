@@ -21,7 +21,6 @@ from uuid import UUID
 from django.db import transaction
 from django.db.models import Q, QuerySet, Subquery
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.lifecycle import Ending, allocation_ended, with_all
 from deployments.ensemble.model import Ensemble, NodeSpec
@@ -88,12 +87,9 @@ def long_lost(now: datetime) -> QuerySet[Node]:
     return Node.objects.filter(lost_at__lt=now - timedelta(seconds=NUMBERS.share_lost_s))
 
 
-_long_lost = Repeated(long_lost)
-
-
 def nodes_watch(now: datetime) -> list[str]:
     """End the jobs on lost nodes, and return the deployments that may have lost ensemble nodes to redeploy."""
-    nodes = _long_lost(now)
+    nodes = list(long_lost(now))
     if not nodes:
         return []
     rows = _alive(Allocation.objects.filter(node__in=nodes))

@@ -13,7 +13,6 @@ from typing import Any
 from django.db.models import Exists, OuterRef, Q, QuerySet
 from django.utils import timezone
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments.bids.services.rounds import refusers
@@ -41,20 +40,10 @@ Status = Allocation.Status
 PARTLY = negotiation.Outcome(kind="partly")
 
 
-@Repeated
-def _updating() -> QuerySet[Deployment, str]:
-    return Deployment.objects.filter(status=states.UPDATING, site="").values_list("pk", flat=True)
-
-
-@Repeated
-def _begun() -> QuerySet[Share, int]:
-    return Share.objects.filter(state__in=BEGUN).values_list("pk", flat=True)[:1]
-
-
 def shares_watch(now: datetime) -> list[str]:
     """Mark the shares of silent sites as lost; return the deployments that have to react."""
-    waiting = _updating()
-    if not _begun():
+    waiting = list(Deployment.objects.filter(status=states.UPDATING, site="").values_list("pk", flat=True))
+    if not Share.objects.filter(state__in=BEGUN).exists():
         return waiting
     known = Share.objects.filter(lost_at=None)
     runs = in_phase(*RUNS, of="deployment__")

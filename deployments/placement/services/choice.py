@@ -11,10 +11,9 @@ from datetime import datetime
 from decimal import Decimal
 from typing import Any
 
-from django.db.models import F, QuerySet, Window
+from django.db.models import F, Window
 from django.db.models.functions import RowNumber
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import needed_by_node, price_of
@@ -278,12 +277,8 @@ def _costed(ensemble: Ensemble, priced: Sequence[Priced], peers: Mapping[str, Pe
 
 def weights_for(chosen: Mapping[str, float]) -> dict[str, float]:
     """Return the weights for this site's placements: the ensemble's, the owner's preferences, the default ones."""
-    return {**WEIGHTS, **((_preferences_of_host.first() or {}).get(PREFER) or {}), **chosen}
-
-
-@Repeated
-def _preferences_of_host() -> QuerySet[Node, Any]:
-    return Node.objects.order_by("created_at", "pk").values_list("preferences", flat=True)[:1]
+    of_host = Node.objects.order_by("created_at", "pk").values_list("preferences", flat=True).first()
+    return {**WEIGHTS, **((of_host or {}).get(PREFER) or {}), **chosen}
 
 
 def traits_of(item: Priced, price: Decimal | None, peer: Peer | None, promises: Promises) -> Traits:

@@ -10,12 +10,11 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Count, Q, QuerySet, Sum, TextField
+from django.db.models import Count, Q, Sum, TextField
 from django.db.models.functions import Cast
 from django.utils import timezone
 
 from capabilities.models import Identity, Team
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Deployment
 from deployments.queue.models import QueueGroup
@@ -91,45 +90,16 @@ class Order:
     whys: dict[Key, str]
 
 
-@Repeated
-def _waiting(node_id: UUID) -> QuerySet[Deployment, tuple[str, int | None, int, str]]:
-    rows = Deployment.objects.filter(in_queue(), orchestrator_id=node_id).order_by("created_at", "pk")
-    return rows.values_list("pk", "team_id", "owner_id", DEMAND)[: NUMBERS.queue_max]
-
-
-@Repeated
-def _before(node_id: UUID, created_at: datetime, key: str) -> QuerySet[Deployment, str]:
-    """Return the waiting deployments that have arrived before a given one."""
-    earlier = Q(created_at__lt=created_at) | Q(created_at=created_at, pk__lt=key)
-    rows = Deployment.objects.filter(in_queue(), earlier, orchestrator_id=node_id).order_by()
-    return rows.values_list("pk", flat=True)[: NUMBERS.queue_max]
-
-
-@Repeated
-def _holding() -> QuerySet[Deployment, tuple[int | None, int, str, int]]:
-    """Return how many deployments with each demand each person has running. Most demands repeat."""
-    rows = Deployment.objects.filter(status__in=HOLDING, stop_wanted=False).order_by()
-    return rows.values_list("team_id", "owner_id", DEMAND).annotate(count=Count("*"))
-
-
-@Repeated
-def _offers() -> QuerySet[Onboarding]:
-    return Onboarding.objects.filter(node__in=Node.objects.all())
-
-
-@Repeated
-def _groups() -> QuerySet[QueueGroup]:
-    return QueueGroup.objects.select_related("team__organisation", "identity")
-
-
 def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
     """Return the order of a node's queue. `also`: a deployment that may not wait yet, and gets a place, too.
 
     If all belong to one group, one query suffices.
     """
-    rows = _waiting(node_id)
+    waiting = Deployment.objects.filter(in_queue(), orchestrator_id=node_id).order_by("created_at", "pk")
+    rows = list(waiting.values_list("pk", "team_id", "owner_id", DEMAND)[: NUMBERS.queue_max])
     if also is not None and all(row[0] != also.pk for row in rows):
-        place = len(_before(node_id, also.created_at, also.pk)) if rows else 0
+        earlier = Q(created_at__lt=also.created_at) | Q(created_at=also.created_at, pk__lt=also.pk)
+        place = waiting.filter(earlier).count() if rows else 0
         rows.insert(place, (also.pk, also.team_id, also.owner_id, json.dumps(also.demand)))
     askers = {(team, owner): key_of(team, owner) for team, owner in {row[1:3] for row in rows}}
     if len(askers) < 2:
@@ -145,7 +115,7 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
 
 def capacity() -> Held:
     """Return what all nodes of this site offer together."""
-    whole = [amount_of(row) for row in _offers()]
+    whole = [amount_of(row) for row in Onboarding.objects.filter(node__in=Node.objects.all())]
     return Held(
         float(sum(one.cpu_centicores for one in whole)),
         float(sum(one.ram_bytes for one in whole)),
@@ -156,7 +126,11 @@ def capacity() -> Held:
 def held_now(whole: Held) -> dict[Key, dict[int, float]]:
     """Return the part of the site that each person of each group holds now."""
     held: dict[Key, dict[int, float]] = {}
-    for team, owner, text, count in _holding():
+    rows = Deployment.objects.filter(status__in=HOLDING, stop_wanted=False).order_by()
+    # Most demands repeat, so the database counts them.
+    for team, owner, text, count in rows.values_list("team_id", "owner_id", DEMAND).annotate(
+        count=Count("*")
+    ):
         of_group = held.setdefault(key_of(team, owner), {})
         of_group[owner] = of_group.get(owner, 0.0) + count * demanded(text)[0].part_of(whole)
     return held
@@ -173,7 +147,7 @@ def groups_of(
     shares: dict[Key, float] = {}
     used: dict[Key, float] = {}
     names: dict[Key, str] = {}
-    for row in _groups():
+    for row in QueueGroup.objects.select_related("team__organisation", "identity"):
         key = row.team_id, row.identity_id
         before = Held(
             row.cpu_held_ms / 36_000, row.ram_held_mib_s * MIB / 3_600, row.gpu_held_s / 3_600

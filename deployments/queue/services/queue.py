@@ -6,19 +6,17 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
-from uuid import UUID
 
 from django.db.models import OuterRef, QuerySet, Subquery
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.supplies import Supply
 from capabilities.services import authorize
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import bidding
-from deployments.bids.services.rounds import own_nodes, refused_lately, sites_to_ask
+from deployments.bids.services.rounds import refused_lately, sites_to_ask
 from deployments.ensemble.model import Ensemble
 from deployments.models import BidRequest, Deployment
 from deployments.queue.rules.demand import Demand
@@ -48,18 +46,7 @@ PLACES = Supply(
 
 def waiting(node: Node) -> QuerySet[Deployment]:
     """Return the deployments in the node's queue, in the order of arrival."""
-    return waiting_for(node.pk)
-
-
-def waiting_for(node_id: UUID) -> QuerySet[Deployment]:
-    """Return the deployments in the queue of the node with this id, in the order of arrival."""
-    return Deployment.objects.filter(in_queue(), orchestrator_id=node_id).order_by("created_at", "pk")
-
-
-@Repeated
-def first_waiting(node_id: UUID) -> QuerySet[Deployment, str]:
-    """Return the first deployment in the queue of a node, if there is one."""
-    return waiting_for(node_id).values_list("pk", flat=True)[:1]
+    return Deployment.objects.filter(in_queue(), orchestrator=node).order_by("created_at", "pk")
 
 
 def anybody_waits() -> bool:
@@ -138,7 +125,7 @@ def _volumes_away(requested: Requested, missing: Collection[str], reasons: Colle
 
 def asks_others(deployment: Deployment, requested: Requested) -> bool:
     """Return whether other nodes or sites could run the deployment."""
-    return len(own_nodes()) > 1 or bool(sites_to_ask(requested)[0])
+    return Node.objects.count() > 1 or bool(sites_to_ask(requested)[0])
 
 
 def asked_at(deployment: Deployment) -> datetime | None:
@@ -156,13 +143,12 @@ def ask_again_s(waited: timedelta) -> float:
 def ask_again(now: datetime) -> list[str]:
     """Return the queued deployments whose next bid request is due, in the order of their turns."""
     due = {key for key, queued_at, asked in _queued() if ask_due(now, queued_at, asked)}
-    if not due or not (len(own_nodes()) > 1 or Peer.objects.exists()):
+    if not due or not (Node.objects.count() > 1 or Peer.objects.exists()):
         return []
     nodes = Deployment.objects.filter(pk__in=due).order_by().values_list("orchestrator_id", flat=True)
     return [key for node_id in sorted(set(nodes)) for key in order_of(node_id).keys if key in due]
 
 
-@Repeated
 def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
     newest = (
         BidRequest.objects.filter(deployment=OuterRef("pk")).order_by("-created_at").values("created_at")[:1]

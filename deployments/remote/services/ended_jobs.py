@@ -4,9 +4,8 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from django.db.models import F, Q, QuerySet
+from django.db.models import Q, QuerySet
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments.models import Deployment, Job
@@ -35,17 +34,14 @@ def job_end(deployment: Deployment, text: str, *, failed: bool = False) -> None:
     stop_ask(deployment, text)
 
 
-@Repeated
-def _with_a_lease(now: datetime) -> QuerySet[Job, tuple[str, datetime, float]]:
-    alive = Job.objects.filter(over=False).exclude(deployment__status__in=states.TERMINAL)
-    orphaned = Q(confirmed_at__lt=now - timedelta(seconds=NUMBERS.job_orphaned_s))
-    return alive.filter(orphaned | Q(lease_s__gt=0)).values_list("pk", "confirmed_at", "lease_s")
-
-
 def jobs_left_alone(now: datetime) -> QuerySet[Deployment]:
     """Return the running jobs whose orchestrator has been silent for longer than the lease, or for hours."""
     keys = []
-    for pk, heard, lease_s in _with_a_lease(now):
+    alive = Job.objects.filter(over=False).exclude(deployment__status__in=states.TERMINAL)
+    orphaned = Q(confirmed_at__lt=now - timedelta(seconds=NUMBERS.job_orphaned_s))
+    for pk, heard, lease_s in alive.filter(orphaned | Q(lease_s__gt=0)).values_list(
+        "pk", "confirmed_at", "lease_s"
+    ):
         silent_s = (now - heard).total_seconds()
         if silent_s > NUMBERS.job_orphaned_s or 0 < lease_s < silent_s:
             keys.append(pk)
@@ -61,16 +57,10 @@ def jobs_of_ended_sites() -> QuerySet[Deployment]:
     return rows.select_related("owner")
 
 
-@Repeated
-def _unfinished_jobs() -> QuerySet[Deployment, str]:
-    rows = Deployment.objects.exclude(site="").exclude(status__in=states.TERMINAL)
-    return rows.values_list("pk", flat=True)[:1]
-
-
 def jobs_let_go(now: datetime) -> int:
     """End the jobs whose orchestrator is silent or has no agreement any more; return their number."""
     count = 0
-    if not _unfinished_jobs():
+    if not Deployment.objects.exclude(site="").exclude(status__in=states.TERMINAL).exists():
         return count
     for deployment in jobs_of_ended_sites():
         job_end(deployment, f"this site has ended its agreement with {deployment.owner}", failed=True)
@@ -103,12 +93,7 @@ def stop_grace_s(deployment_id: str, now: datetime, usual_s: float) -> float:
 
 def jobs_due(now: datetime) -> list[str]:
     """Return the jobs whose reports are due."""
-    found = _waiting_for_a_report(now)
+    due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
+    found = due.values_list("pk", "site")[:1000]
     ended = site_context().ended if found else ()
     return [pk for pk, site in found if site not in ended]
-
-
-@Repeated
-def _waiting_for_a_report(now: datetime) -> QuerySet[Job, tuple[str, str]]:
-    rows = Job.objects.filter(over=False, next_at__lte=now).order_by(F("next_at").asc())
-    return rows.values_list("pk", "site")[:1000]

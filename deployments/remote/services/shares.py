@@ -13,7 +13,6 @@ from uuid import UUID
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import needed
 from deployments.bids.services.bid_terms import hosts_of
@@ -251,7 +250,6 @@ def _texts(item: Any) -> dict[str, str]:
     return {str(key): str(value) for key, value in item.items()} if isinstance(item, dict) else {}
 
 
-@Repeated
 def shares_due(now: datetime) -> QuerySet[Share, int]:
     """Return the shares with a message that is due, the longest waiting first."""
     rows = Share.objects.exclude(state__in=(State.ENDED, State.REFUSED)).filter(next_at__lte=now)

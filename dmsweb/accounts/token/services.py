@@ -13,7 +13,6 @@ from knox.settings import CONSTANTS
 
 from capabilities.models import Identity
 from capabilities.people.rules import normal, path_faults
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
@@ -113,8 +112,8 @@ def tokens_made_with(key: str) -> list[ApiToken]:
 def token_find(text: str) -> ApiToken:
     """Return the token with this text; raise Refusal if it is unknown, revoked or expired, or its owner is disabled."""
     digest = hash_token(text)
-    rows = _beginning_with(text[: CONSTANTS.TOKEN_KEY_LENGTH])
-    row = next((row for row in rows if compare_digest(digest, row.digest)), None)
+    rows = ApiToken.objects.filter(token_key=text[: CONSTANTS.TOKEN_KEY_LENGTH]).select_related("user")
+    row: ApiToken | None = next((row for row in rows if compare_digest(digest, row.digest)), None)
     if row is None:
         raise _refused(
             "not_authenticated", "this API token is not known here", "it may belong to another site"
@@ -130,12 +129,6 @@ def token_find(text: str) -> ApiToken:
             "account_disabled", "the account of this API token is disabled", "ask an administrator"
         )
     return row
-
-
-@Repeated
-def _beginning_with(key: str) -> QuerySet[ApiToken]:
-    rows: QuerySet[ApiToken] = ApiToken.objects.filter(token_key=key).select_related("user")
-    return rows
 
 
 def _refused(

@@ -14,11 +14,10 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import F, Q, QuerySet
+from django.db.models import F, Q
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
@@ -99,14 +98,9 @@ def free_now(
 
 def offer_of(node: Node) -> Onboarding | None:
     """Return what the node offers, with its present name and drain in `node`; None when it is not onboarded."""
-    return _offer.first(node.pk)
-
-
-@Repeated
-def _offer(node_id: UUID) -> QuerySet[Onboarding]:
-    rows = Onboarding.objects.select_related("node").filter(node=node_id)
+    rows = Onboarding.objects.select_related("node").filter(node=node)
     # The offer itself comes with all its columns; `defer` would name all others of the node.
-    return rows.only(*(one.name for one in Onboarding._meta.concrete_fields), *DRAIN)
+    return rows.only(*(one.name for one in Onboarding._meta.concrete_fields), *DRAIN).first()
 
 
 def draining_reasons(node: Node) -> tuple[Reason, ...]:
@@ -328,11 +322,6 @@ def ledger_and_headroom(
     return view, _headroom(view, _usage(node, usage))
 
 
-@Repeated
-def _lines(node_id: UUID) -> QuerySet[Reservation]:
-    return Reservation.objects.filter(node=node_id)
-
-
 def _view(
     node: Node,
     row: Onboarding | None,
@@ -344,7 +333,7 @@ def _view(
 ) -> LedgerView:
     """Return the node's ledger. `lines` are its reservations, if the caller has read them."""
     amounts: dict[str, list[Resources]] = {State.COMMITTED: [], State.ALLOCATED: []}
-    for line in _lines(node.pk) if lines is None else lines:
+    for line in Reservation.objects.filter(node=node) if lines is None else lines:
         # An expired commit counts as free even before the sweep deletes it.
         if not _has_expired(line, now):
             amounts[line.state].append(amount_of(line))

@@ -6,13 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property, reduce
 from operator import or_
 from random import Random, SystemRandom
-from uuid import UUID
 
 from django.db import IntegrityError, transaction
-from django.db.models import Q, QuerySet
+from django.db.models import Q
 
 from capabilities.models import Identity
-from capabilities.repeated import Repeated
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
@@ -39,11 +37,6 @@ def lowest_port() -> int:
     """Return the lowest public port that a node of this site offers to its own people."""
     nodes = Node.objects.all()
     return min((port_ranges(node, own=True).named.low for node in nodes), default=NUMBERS.port_own_from)
-
-
-@Repeated
-def _reserved(node_id: UUID) -> QuerySet[PortReservation, tuple[int, str]]:
-    return PortReservation.objects.filter(node=node_id).values_list("port", "allocation_id")
 
 
 class PortAllocator:
@@ -128,7 +121,7 @@ class PortAllocator:
         return self._held()
 
     def _held(self) -> dict[int, str]:
-        return dict(_reserved(self.node.pk))
+        return dict(PortReservation.objects.filter(node=self.node).values_list("port", "allocation_id"))
 
     def busy(self, port: int) -> bool:
         """Say whether a site on this machine needs the port, or another program listens on it. For another machine this
