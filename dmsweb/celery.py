@@ -1,12 +1,20 @@
-"""The Celery application. Tasks only wake workers, so they may get lost; they have no results."""
+"""The Celery application: `celery -A dmsweb worker`. Tasks only wake workers, so they may get lost; they have no
+results."""
 
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from celery import Celery
+from celery.signals import celeryd_init
+from click import Option
+
+from capabilities.rules.numbers import NUMBERS
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
+# Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
+os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 
 app = Celery("dmsweb")
 app.config_from_object("django.conf:settings", namespace="CELERY")
@@ -17,11 +25,14 @@ app.conf.update(
     task_acks_late=False,
     task_default_queue="orchestrator",
     task_create_missing_queues=True,
+    # Tasks mostly wait for Docker, Redis and the database, and threads share one copy of Django.
+    worker_pool="threads",
+    worker_concurrency=NUMBERS.worker_threads,
     worker_hijack_root_logger=False,
     worker_prefetch_multiplier=1,
-    worker_enable_remote_control=False,
-    worker_send_task_events=False,
+    worker_send_task_events=True,
     broker_connection_retry_on_startup=True,
+    broker_connection_max_retries=None,
     # Try to publish only once: callers must not wait for a dead broker, and the sweep finds the work later.
     broker_transport_options={
         "socket_connect_timeout": 2,
@@ -29,9 +40,7 @@ app.conf.update(
         # Do not note in Redis which messages a worker has taken: that takes as long as a short task, and the sweep
         # finds the work of a lost message.
         "ack_emulation": False,
-        # Seconds for which Redis keeps a question for messages open, and between looks for those that were taken and
-        # for new credentials. Neither exists here, and each would wake an idle worker.
-        "polling_interval": 10,
+        # Seconds between looks for messages that were taken and for new credentials. Neither exists here.
         "unacked_restore_interval": 3600,
         "reauth_check_interval": 3600,
         "max_retries": 1,
@@ -40,10 +49,29 @@ app.conf.update(
     },
     imports=[
         "workers.tasks",
-        "workers.runtime.lifecycle",
+        "workers.runtime.bootsteps",
         "workers.runtime.tracing",
         "dmsweb.accounts.tasks",
     ],
 )
+# By name, because their modules need Django's models.
+app.steps["worker"].update(
+    {
+        "workers.runtime.bootsteps:NodeWorker",
+        "workers.runtime.bootsteps:Periodic",
+        "workers.p2p.bootstep:Network",
+    }
+)
+app.user_options["worker"].add(
+    Option(["--without-libp2p"], is_flag=True, help="Leave the libp2p host to another worker.")
+)
 # Every thread of every process publishes through this application.
 app.set_default()
+
+
+@celeryd_init.connect
+def worker_starts(options: dict[str, Any], **_: Any) -> None:
+    """Make this process a worker of the home's node, or end it with one line that says what is missing."""
+    from dmsweb.setup.worker import worker_prepare
+
+    worker_prepare(app, options)

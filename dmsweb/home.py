@@ -89,8 +89,13 @@ class Home:
         return folder / name
 
     @property
+    def network_later(self) -> Path:
+        """The file that says that the libp2p host starts on demand."""
+        return self.path("run", "network.later")
+
+    @property
     def network_needed(self) -> Path:
-        """The file that makes the supervisor start the network worker of a site that was alone until now."""
+        """The file that demands the libp2p host of a site that was alone until now."""
         return self.path("run", "network.needed")
 
     @property

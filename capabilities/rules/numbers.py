@@ -447,7 +447,6 @@ class Numbers(BidNumbers):
     process_log_max_bytes: int = 16 * (1 << 20)
     redis_max_memory_bytes: int = 256 * (1 << 20)
     worker_threads: int = 16
-    worker_alive_s: float = 5.0
 
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0

@@ -68,10 +68,15 @@ def refuse_newer() -> None:
     )
 
 
+def pending() -> bool:
+    """Say whether a database lacks a migration of this release."""
+    executors = [MigrationExecutor(connections[alias]) for alias in settings.DATABASES]
+    return any(one.migration_plan(one.loader.graph.leaf_nodes()) for one in executors)
+
+
 def refuse_pending() -> None:
     """Refuse if a database lacks a migration of this release. A site that runs on it would break with the change."""
-    executors = [MigrationExecutor(connections[alias]) for alias in settings.DATABASES]
-    if any(one.migration_plan(one.loader.graph.leaf_nodes()) for one in executors):
+    if pending():
         raise Refusal(
             "other_release_runs",
             f"the site runs {_release() or 'an earlier release'}, and this command of release {version()} "

@@ -7,7 +7,6 @@ when the lock file changes or a missing compiler or header appears. If none is m
 from __future__ import annotations
 
 import hashlib
-import os
 import shutil
 import sys
 import sysconfig
@@ -17,24 +16,11 @@ from pathlib import Path
 
 from capabilities.rules.product import INSTALLED
 from dmsweb.launch.environment import SetUpFault, ensure, place
+from node.peers.rules.hosting import WITHOUT, wanted
 
 LOCK = "requirements-p2p.txt"
 HINT = "install gcc, libgmp-dev and Python's headers (apt-get install gcc libgmp-dev python3-dev)"
-WITHOUT = "this site uses only HTTPS"
-ASKING = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
 _HEADERS = ("usr/include/gmp.h", "usr/include/*/gmp.h", "usr/local/include/gmp.h", "opt/*/include/gmp.h")
-
-
-def wanted() -> bool:
-    """Say whether the libp2p network is enabled; DMS_P2P=off disables it."""
-    return os.environ.get("DMS_P2P", "on").strip().lower() not in ("off", "0", "no", "false")
-
-
-def always() -> bool:
-    """Say whether a setting asks for the network from the start, even if this site knows no other one."""
-    return (
-        any(os.environ.get(name, "").strip() for name in ASKING) or os.environ.get("DMS_ADVERTISE") == "none"
-    )
 
 
 def network_ensure(folder: Path, checkout: Path, *, again: bool = True) -> str:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import functools
 import os
 import select
 import shutil
@@ -23,10 +24,8 @@ import signal
 import socket
 import sys
 import time
-from pathlib import Path
 from typing import IO, Any
 
-from capabilities.rules.hosts import loopback
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS, ROOT
 from capabilities.rules.version import version
@@ -42,6 +41,7 @@ from dmsweb.launch.processes.forking import Forkable
 from dmsweb.launch.processes.logs import last_line, rotate
 from dmsweb.launch.processes.readiness import Question, Working
 from dmsweb.launch.report import Report, StartFault
+from node.peers.rules import hosting
 
 TICK_STARTING_S = 0.05
 TICK_S = 1.0
@@ -107,9 +107,12 @@ class Supervisor:
                 f"free at least {NUMBERS.home_min_free_bytes >> 20} MiB or choose another DMS_HOME",
             )
         table.end_leftovers(self.home)
-        recipes.alive_file(self.home).unlink(missing_ok=True)
-        recipes.network_alive_file(self.home).unlink(missing_ok=True)
-        self.home.network_needed.unlink(missing_ok=True)
+        for file in (
+            *self.home.path("run").glob("*.alive"),
+            self.home.network_later,
+            self.home.network_needed,
+        ):
+            file.unlink(missing_ok=True)
         self.home.absent_until.unlink(missing_ok=True)
         self._listen()
         self._catch_signals()
@@ -170,26 +173,25 @@ class Supervisor:
     def _recipes(self, environment: dict[str, str], result: dict[str, Any]) -> list[Recipe]:
         """Return the processes that start after the preparation."""
         node_id = self.identity["node_id"]
-        known = {**environment, "DMS_RELEASE": result["release"]}
-        network = recipes.network_recipe(self.home, known, node_id) if self._network() else None
-        if network and not (result["knows_sites"] or optional.always() or not loopback(self.bind)):
-            self._network_later, network = network, None
-            known["DMS_NETWORK_LATER"] = "1"
-        if network:
-            known["DMS_NETWORK_WORKER"] = "1"
-        return [
-            recipes.web_recipe(self.home, known, self._listener, node_id),
-            recipes.worker_recipe(self.home, known, node_id),
-            *([network] if network else []),
-        ]
+        web = recipes.web_recipe(self.home, environment, self._listener, node_id)
+        worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
+        if not self._network():
+            return [web, worker("worker", "--without-libp2p")]
+        network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
+        if result["knows_sites"] or hosting.at_once(self.bind):
+            self.home.network_needed.touch()
+            return [web, worker("worker", f"--exclude-queues={recipes.NETWORK}"), network]
+        self._network_later = network
+        self.home.network_later.touch()
+        return [web, worker("worker", "--without-libp2p")]
 
     def _network(self) -> bool:
         """Say whether this site runs a network worker; report the reason if its packages are missing."""
-        if not optional.wanted():
-            self._network_words = f"off (DMS_P2P): {optional.WITHOUT}"
+        if not hosting.wanted():
+            self._network_words = f"off (DMS_P2P): {hosting.WITHOUT}"
             return False
         why = optional.missing(ROOT)
-        self._network_words = f"{why}: {optional.WITHOUT}" if why else ""
+        self._network_words = f"{why}: {hosting.WITHOUT}" if why else ""
         if why:
             self.report.say(progress=f"no libp2p network: {self._network_words}")
         return not why
@@ -235,19 +237,16 @@ class Supervisor:
             web.state = "running"
             self._save()
         network = self._child(recipes.NETWORK)
-        for child, file in (
-            (worker, recipes.alive_file(self.home)),
-            (network, recipes.network_alive_file(self.home)),
-        ):
-            if child and child.state == "starting" and self._alive_since(child, file):
+        for child in (worker, network):
+            if child and child.state == "starting" and self._alive(child):
                 child.state = "running"
                 self._save()
         # The site does not need its network worker to be ready.
         return any(child.state != "running" for child in self.children if child is not network)
 
-    def _alive_since(self, worker: Child, file: Path) -> bool:
+    def _alive(self, worker: Child) -> bool:
         try:
-            text = file.read_text()
+            text = recipes.alive_file(self.home, worker.recipe.name).read_text()
         except OSError:
             return False
         return text.strip() == str(worker.pid)
@@ -330,6 +329,7 @@ class Supervisor:
         self._end([child for child in self.children if child is not broker], NUMBERS.stop_grace_s)
         self._end([broker] if broker else [], 1.0)
         self.home.path("run", "site.json").unlink(missing_ok=True)
+        self.home.network_later.unlink(missing_ok=True)
         with contextlib.suppress(OSError):
             table.write_json(
                 self.home.path("run", "processes.json"),

@@ -54,10 +54,10 @@ class WorkerSupervisor(Supervisor):
 
     def _recipes(self, environment: dict[str, str], result: dict[str, Any]) -> list[Recipe]:
         self.identity["name"] = result["name"]
-        known = {**environment, "DMS_RELEASE": result["release"], "DMS_HOST_DID": result["host_did"]}
+        known = {**environment, "DMS_HOST_DID": result["host_did"]}
         urls = [environment.get(name) or env_text(name) for name in ("DATABASE_URL", "REDIS_URL")]
         shared.keep(self.home, shared.Shared(urls[0], urls[1], result["host_did"]))
-        return [recipes.worker_recipe(self.home, known, self.identity["node_id"])]
+        return [recipes.worker_recipe(self.home, known, self.identity["node_id"], "worker")]
 
     def _look_after(self) -> None:
         super()._look_after()

@@ -1,204 +1,75 @@
-"""The bootstep of the network worker that runs the site's one libp2p host.
+"""The bootstep with which a worker of the queue `network` hosts libp2p.
 
-1. Take the lock row, or wait until its holder releases it or has given no sign of life for the time of a lease.
-2. Run the loop in a thread of its own. When it ends by itself, start it again after a growing pause.
-3. Renew the lock while the loop runs. A process that has lost the row stops at once.
-4. When the worker stops, end the loop and release the row.
+The library takes much memory, so the host starts only when the site needs it. Of the workers of a home, the one with
+the lock runs it, and the others wait for that lock.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-import random
-import socket
 import threading
-from collections.abc import Sequence
-from dataclasses import replace
-from functools import cache, partial
-from typing import Any
+from importlib.util import find_spec
+from typing import TYPE_CHECKING, Any
 
-import psutil
-import trio
 from celery import bootsteps
 from django.conf import settings
-from django.db import close_old_connections
-from django.utils import timezone
+from django.db import connections
 
-from capabilities.key import custody
-from capabilities.rules.garbage_collection import loading
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
-from node.models import NetworkHost
-from node.peers.services import host
-from workers.p2p.control import SOCKET
-from workers.p2p.ports import port_choose
-from workers.p2p.rules.settings import Plan, announced_addresses, plan_of
-from workers.p2p.site import SiteCalls
+from node.models import Peer
+from node.peers.rules import hosting
+from node.wake import NETWORK
+from workers.runtime.home_lock import HomeLock
+from workers.runtime.queues import consumed
+
+if TYPE_CHECKING:
+    from workers.p2p.hosting import Host
 
 logger = logging.getLogger(__name__)
-State = NetworkHost.State
+LOOK_S = 0.5
 
 
 class Network(bootsteps.StartStopStep):
     """Starts and stops the libp2p host together with the worker."""
 
-    requires = ("celery.worker.components:Pool",)
+    # Beat forks the worker, which must not have threads or locks by then.
+    requires = ("celery.worker.components:Pool", "celery.worker.components:Beat")
 
-    def __init__(self, worker: Any, **options: Any) -> None:
+    def __init__(self, worker: Any, without_libp2p: bool = False, **options: Any) -> None:
         super().__init__(worker, **options)
-        self._host = Host()
+        self.enabled = not without_libp2p and hosting.wanted() and NETWORK in consumed(worker.app)
+        self._bind = os.environ.get("DMS_BIND", "127.0.0.1")
+        self._stop = threading.Event()
+        self._thread = threading.Thread(target=self._run, name="libp2p", daemon=True)
+        self._host: Host | None = None
 
     def start(self, worker: Any) -> None:
-        self._host.start()
-
-    def stop(self, worker: Any) -> None:
-        self._host.stop()
-
-    def terminate(self, worker: Any) -> None:
-        """Stop the host here, too: otherwise it would keep the row for the time of a lease."""
-        self._host.stop()
-
-
-class Host:
-    """The thread that runs the loop. `holder`: machine and home, because each home has one network worker at a time."""
-
-    def __init__(self) -> None:
-        self.holder = f"{socket.gethostname()}:{settings.DMS_HOME.root}"[:300]
-        self._stop = threading.Event()
-        self._thread = threading.Thread(target=self._supervise, name="libp2p", daemon=True)
-        self._ended: tuple[trio.lowlevel.TrioToken, trio.CancelScope] | None = None
-
-    def start(self) -> None:
+        if find_spec("libp2p") is None:
+            logger.info("the packages of requirements-p2p.txt are not installed: %s", hosting.WITHOUT)
+            return
+        home = settings.DMS_HOME
+        if not home.network_needed.exists():
+            # Before the look at the peers, so that a peer which comes after it leaves its demand.
+            home.network_later.touch()
+            if hosting.at_once(self._bind) or Peer.objects.exists():
+                home.network_needed.touch()
+            connections.close_all()
         self._thread.start()
 
-    def stop(self) -> None:
-        """End the loop; tasks that do not end in time die with the process."""
+    def close(self, worker: Any) -> None:
+        """End the host, and with it its lease. Its tasks that do not end in time die with the process."""
         self._stop.set()
-        ended = self._ended
-        if ended is not None:
-            try:
-                ended[0].run_sync_soon(ended[1].cancel)
-            except trio.RunFinishedError:
-                logger.debug("the loop has ended already")
-        self._thread.join(NUMBERS.p2p_stop_s)
+        if self._host is not None:
+            self._host.cancel()
+            self._thread.join(NUMBERS.p2p_stop_s)
 
-    def _supervise(self) -> None:
-        pause_s = NUMBERS.p2p_restart_backoff_s
-        while not self._stop.is_set():
-            if not self._taken(running=False):
-                self._stop.wait(NUMBERS.p2p_beat_s)
-                continue
-            begin = timezone.now()
-            why = self._run()
-            if self._stop.is_set():
-                break
-            if why:
-                self._say(State.FAILED, why)
-            if (timezone.now() - begin).total_seconds() > NUMBERS.p2p_restart_backoff_max_s:
-                pause_s = NUMBERS.p2p_restart_backoff_s
-            self._stop.wait(pause_s * random.uniform(0.5, 1.0))  # noqa: S311 - spreads load, guards nothing
-            pause_s = min(pause_s * 2, NUMBERS.p2p_restart_backoff_max_s)
-        self._leave()
-
-    def _run(self) -> str:
-        """Run the loop once; return why it ended, empty when it was told to stop."""
-        try:
-            plan = self._plan()
-            trio.run(self._within, _host().run, plan)
-        except BaseException as fault:  # noqa: BLE001 - this thread starts the host again after any fault
-            found = list(_leaves(fault))
-            if self._stop.is_set() and all(isinstance(one, RuntimeError | trio.Cancelled) for one in found):
-                # The library's groups of tasks may close before others that still use them.
-                return ""
-            refused = [one.detail for one in found if isinstance(one, Refusal)]
-            if refused:
-                logger.error("the libp2p host cannot run: %s", refused[0])
-                return refused[0]
-            logger.error("the libp2p host ended", exc_info=fault)
-            return "; ".join(f"{type(one).__name__}: {one}" for one in found[:3])
-        return ""
-
-    async def _within(self, run: Any, plan: Plan) -> None:
-        with trio.CancelScope() as scope:
-            self._ended = (trio.lowlevel.current_trio_token(), scope)
-            if self._stop.is_set():
+    def _run(self) -> None:
+        while not settings.DMS_HOME.network_needed.exists():
+            if self._stop.wait(LOOK_S):
                 return
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._beat, scope)
+        HomeLock("libp2p").take(wait=True)
+        from workers.p2p.hosting import Host
 
-                def where(peer_id: str) -> tuple[str, ...]:
-                    return announced_addresses(plan.announce or plan.listen, peer_id, _interfaces())
-
-                await run(plan, SiteCalls(self._up), settings.DMS_HOME.socket(SOCKET), where)
-
-    async def _beat(self, scope: trio.CancelScope) -> None:
-        while True:
-            if not await trio.to_thread.run_sync(partial(self._taken, running=True)):
-                logger.error("another worker holds the libp2p host of this site: this one stops")
-                scope.cancel()
-            await trio.sleep(NUMBERS.p2p_beat_s)
-
-    def _plan(self) -> Plan:
-        bind = os.environ.get("DMS_BIND", "")
-        plan = plan_of(
-            os.environ,
-            custody.node_key().seed(),
-            bind=bind,
-            port=port_choose(settings.DMS_HOME.path("run", "p2p.port"), bind, NUMBERS.p2p_port),
-            swarm_key=settings.DMS_HOME.path("secrets", "swarm.key"),
-        )
-        home = settings.DMS_HOME
-        return replace(plan, scores=home.path("run", "p2p.scores"), members=home.path("run", "p2p.members"))
-
-    def _taken(self, *, running: bool) -> bool:
-        """Say whether this process has the lock. While the database does not answer, no host starts and none stops."""
-        try:
-            return host.host_take(self.holder, timezone.now())
-        except Exception:
-            logger.exception("the lock row of the libp2p host")
-            return running
-        finally:
-            close_old_connections()
-
-    def _up(self, addresses: Sequence[str]) -> None:
-        host.host_say(self.holder, State.UP, addresses=addresses)
-
-    def _say(self, state: NetworkHost.State, why: str) -> None:
-        try:
-            host.host_say(self.holder, state, why)
-        except Exception:
-            logger.exception("storing that the libp2p host does not run")
-        finally:
-            close_old_connections()
-
-    def _leave(self) -> None:
-        try:
-            host.host_leave(self.holder)
-        except Exception:
-            logger.exception("releasing the lock row of the libp2p host")
-        finally:
-            close_old_connections()
-
-
-def _leaves(fault: BaseException) -> list[BaseException]:
-    if isinstance(fault, BaseExceptionGroup):
-        return [leaf for one in fault.exceptions for leaf in _leaves(one)]
-    return [fault]
-
-
-def _interfaces() -> list[tuple[str, str]]:
-    found = []
-    for name, addresses in psutil.net_if_addrs().items():
-        for one in addresses:
-            if one.family in (socket.AF_INET, socket.AF_INET6) and "%" not in one.address:
-                found.append((name, one.address))
-    return found
-
-
-@cache
-def _host() -> Any:
-    """Import and return the module that runs the host. Its library takes 85 MB, so no other process imports it."""
-    with loading():
-        from workers.p2p.loop import main
-    return main
+        self._host = Host(self._bind, self._stop)
+        self._host.run()

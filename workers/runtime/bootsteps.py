@@ -1,4 +1,4 @@
-"""Bootsteps of the Celery worker: periodic tasks, wake-ups, and the file that shows that the worker lives.
+"""Bootsteps of the Celery worker: the work of the home's node, periodic tasks and wake-ups.
 
 All periodic tasks run once at the start, because a restarted worker needs a sweep. The worker runs them directly: a
 message to itself would cost more than most tasks, and needs the broker. Celery's beat is not used, because it takes a
@@ -9,24 +9,32 @@ from __future__ import annotations
 
 import functools
 import heapq
+import logging
 import os
+import signal
 import threading
 import time
-from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
 from celery import Celery, bootsteps
-from celery.signals import worker_ready, worker_shutting_down
-from kombu.asynchronous import get_event_loop
+from celery.signals import celeryd_after_setup, worker_ready, worker_shutting_down
+from django.db import Error as DatabaseFault
+from django.db import close_old_connections, connections
 
 from capabilities.rules.numbers import NUMBERS
+from node.logger import services as logger_settings
 from node.logger.rules.context import request_id
 from node.logger.rules.spans import carried
+from node.models import Node
 from node.wake import HERE
+from workers.runtime import lifecycle
+from workers.runtime.home_lock import HomeLock
+from workers.runtime.queues import OF_THE_NODE, consumed
 from workers.runtime.threads import BURST_IDLE_S, Later, ThreadPool
 from workers.runtime.tracing import counted
 
+logger = logging.getLogger(__name__)
 TURNS = ThreadPool("turn", limit=NUMBERS.worker_threads, idle_s=BURST_IDLE_S)
 # Between two tasks. Those with the same interval would otherwise always run at once, each in a thread that first opens
 # a connection to the database, which costs more than most of these tasks.
@@ -49,15 +57,14 @@ class Woken:
     A wake-up for a task that already runs makes it run once more afterwards, and not twice at the same time.
     """
 
-    def __init__(self, app: Celery, queues: Collection[str]) -> None:
+    def __init__(self, app: Celery) -> None:
         self._app = app
-        self._queues = frozenset(queues)
         self._pool = ThreadPool("woken", limit=NUMBERS.worker_threads, idle_s=BURST_IDLE_S, again=True)
         self._later = Later("woken-later")
 
     def __call__(self, name: str, args: tuple[Any, ...], queue: str, after_s: float = 0.0) -> bool:
         """Hand the task to a thread, after a pause of `after_s`; False when another worker must run it."""
-        task = self._app.tasks.get(name) if queue in self._queues else None
+        task = self._app.tasks.get(name) if queue in consumed(self._app) else None
         if task is None:
             return False
         run = functools.partial(counted, task, *args, request=request_id(), trace=carried())
@@ -72,7 +79,7 @@ class Woken:
 class Periodic(bootsteps.StartStopStep):
     """Runs the tasks of the application's schedule. One thread keeps the time, and others run the tasks."""
 
-    requires = ("celery.worker.components:Pool",)
+    requires = ("celery.worker.components:Pool", "celery.worker.components:Beat")
 
     def __init__(self, worker: Any, **options: Any) -> None:
         super().__init__(worker, **options)
@@ -94,75 +101,98 @@ class Periodic(bootsteps.StartStopStep):
             at, name = due[0]
             task = app.tasks[entries[name]["task"]]
             # If the previous run has not ended, this one is skipped.
-            TURNS.take(name, functools.partial(counted, task))
+            if entries[name]["options"]["queue"] in consumed(app):
+                TURNS.take(name, functools.partial(counted, task))
             # A machine that was suspended does not catch up on missed runs.
             heapq.heapreplace(due, (max(at, time.monotonic() - 1.0) + entries[name]["schedule"], name))
 
 
-class Patient(bootsteps.StartStopStep):
-    """Lets the worker sleep until there is a message. Celery's loop would wake twice a second for nothing.
+@celeryd_after_setup.connect
+def own_tasks(instance: Any, **_: Any) -> None:
+    """Give the worker its schedule and its wake-ups."""
+    from workers.runtime.schedule import BEAT_SCHEDULE
 
-    A request to stop wakes it, and the connection that waits for messages is cut then: a message that arrives at this
-    moment is lost, and the next worker's sweep finds the work.
+    instance.app.conf.beat_schedule = BEAT_SCHEDULE
+    HERE[:] = [Woken(instance.app)]
+
+
+class NodeWorker(bootsteps.StartStopStep):
+    """Does the work of the home's node while this worker holds the node's lock: its queue and its threads.
+
+    A worker that finds the lock taken serves its other queues, and takes over when the holder ends. It needs no
+    broker for that. One whose `-Q` or `-X` leaves out the node's queue never takes the lock.
     """
 
-    requires = ("celery.worker.consumer.tasks:Tasks",)
+    # Beat forks the worker, which must not have threads or locks by then.
+    requires = ("celery.worker.components:Pool", "celery.worker.components:Beat")
 
-    def start(self, consumer: Any) -> None:
-        """Stop the timer that renews queues with an expiry, because this site has none. Other brokers have no timer."""
-        cycle = getattr(consumer.connection.transport, "cycle", None)
-        timer = getattr(cycle, "_binding_expiry_tref", None)
-        if timer is not None:
-            timer.cancel()
+    def __init__(self, worker: Any, **options: Any) -> None:
+        super().__init__(worker, **options)
+        self._queue = worker.app.amqp.queues[OF_THE_NODE]
+        self.enabled = self._queue.name in consumed(worker.app)
+        # A stop waits for a take-over that has begun, so that the node's last word is the goodbye.
+        self._changing = threading.Lock()
+        self._held: Node | None = None
 
-    def stop(self, consumer: Any) -> None:
-        """Cut the connection, because closing it would wait for the answer to the last question for messages."""
-        channel: Any = getattr(consumer.task_consumer, "channel", None)
-        if waiting := getattr(channel, "_in_poll", None):
-            channel._in_poll = None
-            waiting.disconnect()
+    def start(self, worker: Any) -> None:
+        node, lock = lifecycle.own_node(), HomeLock("node")
+        if not lock.take(wait=False):
+            logger.info("another worker holds the node %s; this one takes over when that one ends", node.name)
+            worker.app.amqp.queues.deselect(self._queue.name)
+            threading.Thread(
+                target=self._follow, args=(worker, node, lock), name="standby", daemon=True
+            ).start()
+        elif not self._hold(node):
+            raise SystemExit(1)
+
+    def close(self, worker: Any) -> None:
+        """Leave the node. The lock stays until the process ends, because its tasks may still run."""
+        lifecycle.STOP.set()
+        with self._changing:
+            node, self._held = self._held, None
+        if node is not None:
+            lifecycle.end(node)
+
+    def _hold(self, node: Node) -> bool:
+        """Begin the node's work. Return False if this worker stops, or must stop."""
+        with self._changing:
+            if lifecycle.STOP.is_set() or not lifecycle.forget_claims(node):
+                return False
+            self._held = node
+            lifecycle.begin(node)
+        return True
+
+    def _follow(self, worker: Any, node: Node, lock: HomeLock) -> None:
+        lock.take(wait=True)
+        while self._held is None and not lifecycle.STOP.is_set():
+            try:
+                if self._hold(node):
+                    self._consume(worker)
+                    logger.info("this worker has taken over the node %s", node.name)
+                elif not lifecycle.STOP.is_set():
+                    os.kill(os.getpid(), signal.SIGTERM)
+                    break
+            except DatabaseFault as fault:
+                logger.warning("taking over the node failed, trying again: %s", fault)
+                close_old_connections()
+                lifecycle.STOP.wait(1.0)
+        connections.close_all()
+
+    def _consume(self, worker: Any) -> None:
+        # The first is for the next connection to the broker, the second for the present one.
+        worker.app.amqp.queues.select_add(self._queue)
+        worker.consumer.call_soon(worker.consumer.add_task_queue, self._queue.name)
+
+
+@worker_ready.connect
+def consuming(**_: Any) -> None:
+    """Follow the node's logging settings, and write the pid to the file in which a supervisor expects it."""
+    logger_settings.start()
+    if file := os.environ.get("DMS_ALIVE_FILE"):
+        Path(file).write_text(f"{os.getpid()}\n")
 
 
 @worker_shutting_down.connect
-def wake_up(**_: Any) -> None:
-    """Wake the worker's loop, so that it sees the request to stop. Only another thread can do that."""
-    if (loop := get_event_loop()) is not None:
-        threading.Thread(target=loop.call_soon, args=(int,), name="wake-up", daemon=True).start()
-
-
-class Alive(bootsteps.StartStopStep):
-    """Writes the worker's pid to DMS_ALIVE_FILE once it consumes, and touches it while it lives."""
-
-    requires = ("celery.worker.consumer.tasks:Tasks",)
-
-    def __init__(self, consumer: Any, **options: Any) -> None:
-        super().__init__(consumer, **options)
-        file = os.environ.get("DMS_ALIVE_FILE")
-        self._file = Path(file) if file else None
-        self._timer: Any = None
-
-    def start(self, consumer: Any) -> None:
-        """Write the file, because the worker accepts tasks from now on."""
-        if self._file is not None:
-            self._file.write_text(f"{os.getpid()}\n")
-            self._timer = consumer.timer.call_repeatedly(NUMBERS.worker_alive_s, self._touch)
-
-    def stop(self, consumer: Any) -> None:
-        """Stop touching the file."""
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def _touch(self) -> None:
-        if self._file is not None:
-            self._file.touch()
-
-
-def steps_add(app: Celery, queues: Collection[str]) -> None:
-    """Add the bootsteps and the schedule to the worker of `app`, which serves these queues."""
-    from workers.runtime.schedule import schedule_of
-
-    app.conf.beat_schedule = schedule_of(queues)
-    HERE[:] = [Woken(app, queues)]
-    app.steps["worker"].add(Periodic)
-    app.steps["consumer"].update({Alive, Patient})
+def stopping(**_: Any) -> None:
+    """Stop the node's threads at the signal. A worker that waits for the node's lock no longer takes over."""
+    lifecycle.STOP.set()

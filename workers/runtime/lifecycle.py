@@ -1,25 +1,22 @@
-"""Start and stop of a node's worker: it adopts the node's executions, watches them, and leaves them running."""
+"""Start and stop of the worker that holds a node: it adopts the executions, watches them, and leaves them running."""
 
 from __future__ import annotations
 
 import functools
 import logging
-import os
 import threading
 from collections.abc import Callable
-from typing import Any
 
-from celery.signals import worker_init, worker_ready, worker_shutting_down
 from django.conf import settings
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections
 
 from capabilities.key import custody
 from capabilities.key.rules import agent, keystore
+from capabilities.key.rules.did import did_of
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.models import Allocation
-from node.logger import services as logger_settings
 from node.machine.services.hardware import WORKER_STARTED, node_event, record_facts, record_sample
 from node.models import Node
 from node.selectors import local_node
@@ -37,8 +34,6 @@ from workers.runtime.threads import ENDS
 from workers.tasks.execute import start_in_thread, stop_in_thread
 
 logger = logging.getLogger(__name__)
-# The network worker serves no node, so it does not start or watch executions and does not end leases.
-OF_A_NODE = os.environ.get("DMS_PROCESS") != "network"
 STOP = threading.Event()
 
 
@@ -83,13 +78,25 @@ def _take_over() -> None:
     close_old_connections()
 
 
-def _own_node() -> Node:
-    """Return this machine's node.
+def _node_of_key() -> Node:
+    did = did_of(custody.node_key().public)
+    node = Node.objects.select_related("identity").filter(identity__did=did).first()
+    if node is None:
+        raise Refusal(
+            "not_found",
+            f"the database has no node with the key of the home {settings.DMS_HOME.root}",
+            hint="set DMS_HOME to the site's home; for a new site, run: python manage.py migrate",
+        )
+    return node
+
+
+def own_node() -> Node:
+    """Return the node whose key is in this home.
 
     A worker node that cannot reach its site waits for it, and meanwhile applies the lease of the previous process.
     """
     try:
-        return local_node()
+        return _node_of_key()
     except DatabaseFault:
         if not on_worker_node():
             raise
@@ -98,7 +105,7 @@ def _own_node() -> Node:
         close_old_connections()
         FENCE.turn(now_s())
         try:
-            return local_node()
+            return _node_of_key()
         except DatabaseFault as fault:
             logger.warning("the site cannot be reached: %s", fault)
         STOP.wait(1.0)
@@ -116,42 +123,32 @@ def _hold_keys() -> None:
         logger.warning("the key agent did not start: %s", fault)
 
 
-@worker_init.connect
-def forget_claims(**_: Any) -> None:
-    """Drop the claims of the previous worker process, while no new ones can exist, and send the first heartbeat."""
-    if not OF_A_NODE:
-        return
-    node = _own_node()
+def forget_claims(node: Node) -> bool:
+    """Drop the claims of the node's previous worker, while no new ones can exist, and send the first heartbeat.
+
+    Return False if this worker must stop.
+    """
     drop_leases(node.pk)
     _hold_keys()
     goes_on = heartbeat.beat_once(node, starting=True)
     close_old_connections()
-    if not goes_on:
-        raise SystemExit(1)
+    return goes_on
 
 
-@worker_ready.connect
-def begin(**_: Any) -> None:
-    """Adopt this node's executions in a separate thread, so that the worker serves its queues at once."""
-    logger_settings.start()
-    if not OF_A_NODE:
-        return
-    threading.Thread(target=heartbeat.beat, args=(local_node(), STOP), name="presence", daemon=True).start()
+def begin(node: Node) -> None:
+    """Start the node's threads. One of them adopts the executions, so that the worker serves its queues at once."""
+    threading.Thread(target=heartbeat.beat, args=(node, STOP), name="presence", daemon=True).start()
     if on_worker_node():
         threading.Thread(target=FENCE.run, args=(STOP,), name="fence", daemon=True).start()
     threading.Thread(target=_take_over, name="take-over", daemon=True).start()
 
 
-@worker_shutting_down.connect
-def end(**_: Any) -> None:
-    """Stop the watches. The executions continue, and the next worker adopts them.
+def end(node: Node) -> None:
+    """Leave the node after STOP was set. The executions continue, and the next worker adopts them.
 
     What is ready for the next deployment goes: a site that never starts again leaves nothing unused on its engine.
     """
-    STOP.set()
-    if not OF_A_NODE:
-        return
     ALARM.event.set()
-    node = local_node()
     heartbeat.say_goodbye(node)
-    reconciliation.stand_by(node, wanted=False)
+    with reconciliation.guarded("leaving", node.name):
+        reconciliation.stand_by(node, wanted=False)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
@@ -54,8 +53,3 @@ OF_THE_NODE: dict[str, dict[str, Any]] = {
 }
 # The tasks of the site need the host node's key, and must run only once for all nodes.
 BEAT_SCHEDULE = OF_THE_NODE if on_worker_node() else OF_THE_SITE | OF_THE_NODE
-
-
-def schedule_of(queues: Collection[str]) -> dict[str, dict[str, Any]]:
-    """Return the periodic tasks of a worker that serves these queues."""
-    return {name: entry for name, entry in BEAT_SCHEDULE.items() if entry["options"]["queue"] in queues}

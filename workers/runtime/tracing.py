@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import logging
 import threading
 import time
 from contextlib import AbstractContextManager
+from logging.handlers import WatchedFileHandler
 from typing import Any, Final
 
+import click
 from celery.signals import setup_logging, task_postrun, task_prerun
+from click.core import ParameterSource
 from django.db import close_old_connections
 
 from node.logger.rules.context import REQUEST_ID, begin
@@ -19,8 +23,19 @@ _begun: Final[dict[int, tuple[float, AbstractContextManager[None] | None]]] = {}
 
 
 @setup_logging.connect
-def keep_logging(**_: Any) -> None:
-    """Do nothing. A handler for this signal prevents Celery from replacing Django's logging."""
+def keep_logging(loglevel: int, logfile: str | None, **_: Any) -> None:
+    """Keep Django's logging, which Celery would replace, and apply `--loglevel` and `--logfile` to it."""
+    root = logging.getLogger()
+    command = click.get_current_context(silent=True)
+    if command is not None and command.get_parameter_source("loglevel") is not ParameterSource.DEFAULT:
+        root.setLevel(loglevel)
+        for name in ("celery.worker.strategy", "celery.app.trace", "celery.beat"):
+            logging.getLogger(name).setLevel(logging.NOTSET)
+    if logfile:
+        terminal, file = root.handlers[0], WatchedFileHandler(logfile)
+        file.setFormatter(terminal.formatter)
+        root.removeHandler(terminal)
+        root.addHandler(file)
 
 
 @task_prerun.connect

@@ -5,11 +5,12 @@ from __future__ import annotations
 from capabilities.rules.product import ROOT
 from dmsweb.launch import optional
 from dmsweb.launch.doctor.check import Check
+from node.peers.rules import hosting
 
 
 def packages() -> Check:
     """Check whether the packages of the libp2p host are installed. Without them the site uses only HTTPS."""
-    if not optional.wanted():
+    if not hosting.wanted():
         return Check("libp2p", True, "off (DMS_P2P): this site uses only HTTPS")
     why = optional.missing(ROOT)
     if not why:
@@ -18,6 +19,6 @@ def packages() -> Check:
         "libp2p",
         False,
         why,
-        f"{optional.WITHOUT}: it has no gossip, and cannot find sites without an HTTPS address",
+        f"{hosting.WITHOUT}: it has no gossip, and cannot find sites without an HTTPS address",
         f"{optional.hint()}, then start again",
     )

@@ -14,7 +14,7 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Any
@@ -37,8 +37,8 @@ class Recipe:
     wants_keys: bool = False
     # Open files by the variables that tell the process their numbers.
     descriptors: Mapping[str, int] = field(default_factory=dict)
-    # The module that `command` runs, where a process with the site's code in memory can run it instead.
-    module: str = ""
+    # The module and arguments that `command` runs, where a process with the site's code in memory can run them instead.
+    program: Sequence[str] = ()
 
 
 @dataclass(slots=True)
@@ -65,9 +65,9 @@ class Child:
         if self.recipe.wants_keys:
             descriptors["DMS_KEYS_FD"] = _pipe_with(json.dumps(dict(keys)).encode())
         with self.recipe.log.open("ab") as log:
-            if forkable is not None and self.recipe.module:
+            if forkable is not None and self.recipe.program:
                 self.process = forkable.start(
-                    self.recipe.module, self.recipe.environment, log.fileno(), descriptors
+                    self.recipe.program, self.recipe.environment, log.fileno(), descriptors
                 )
             if self.process is None:
                 self.process = self._run(log, descriptors)

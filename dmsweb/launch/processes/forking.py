@@ -1,7 +1,8 @@
 """Processes of a site that are forked from one that has loaded its code, so that they start sooner and share memory.
 
 `Forkable` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the supervisor's own
-child. It differs from one started by `python -m` only in where its loaded code comes from.
+child. It differs from one started by `python -m` in where its loaded code comes from, and `ps` shows the
+command of the loaded process for it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -63,14 +64,14 @@ class Forkable:
         connection.settimeout(ANSWER_S)
 
     def start(
-        self, module: str, environment: Mapping[str, str], log: int, descriptors: Mapping[str, int]
+        self, program: Sequence[str], environment: Mapping[str, str], log: int, descriptors: Mapping[str, int]
     ) -> Forked | None:
-        """Run `module` as a program in a fork; None when that cannot be done.
+        """Run `program`, a module and its arguments, in a fork; None when that cannot be done.
 
         `descriptors`: open files by the variables in which the program finds their numbers.
         """
         message = {
-            "module": module,
+            "program": list(program),
             "environment": dict(environment),
             "variables": list(descriptors),
             "parent": os.getpid(),
@@ -132,9 +133,9 @@ def _become(asked: Mapping[str, Any], files: list[int], begin: Callable[[], None
     os.close(log)
     os.environ.update(asked["environment"])
     os.environ.update(zip(asked["variables"], map(str, descriptors), strict=True))
-    _title(f"{sys.executable} -P -m {asked['module']}")
+    module, *sys.argv[1:] = asked["program"]
     begin()
-    runpy.run_module(asked["module"], run_name="__main__", alter_sys=True)
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit(0)
 
 
@@ -151,11 +152,3 @@ def _exists(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
-
-
-def _title(text: str) -> None:
-    """Have `ps` show what runs here, in the room that the first command line took."""
-    with open("/proc/self/stat", encoding="utf-8", errors="replace") as file:  # noqa: PTH123 - nothing to join
-        fields = file.read().rpartition(")")[2].split()
-    start, end = int(fields[45]), int(fields[46])
-    ctypes.memmove(start, text.encode()[: end - start - 1].ljust(end - start, b"\0"), end - start)

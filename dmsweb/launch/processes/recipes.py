@@ -14,9 +14,10 @@ from dmsweb.launch.broker import broker_command, broker_program
 from dmsweb.launch.processes.child import Recipe
 from dmsweb.launch.report import StartFault
 
-ALIVE_FILE = "worker.alive"
 NETWORK = "network"
-WEB, WORKER, NETWORK_WORKER = "dmsweb.launch.web", "workers.celery_worker", "workers.network_worker"
+WEB = "dmsweb.launch.web"
+# Rows are the truth, so workers have nothing to learn from each other. Their heartbeats only serve monitors.
+WORKER = ("-A", "dmsweb", "worker", "--without-gossip", "--without-mingle", "--heartbeat-interval=10")
 
 
 def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
@@ -24,7 +25,7 @@ def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
     hosts = [
         part for part in (os.environ.get("DMS_ALLOWED_HOSTS", ""), bind) if part not in ("", "0.0.0.0", "::")
     ]
-    # `python -m workers.celery_worker` finds the rooms of an installed package only with their folder on the path.
+    # A process finds the rooms of an installed package only with their folder on the path.
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH")]))
     return {
         **({"PYTHONPATH": path} if INSTALLED else {}),
@@ -67,53 +68,35 @@ def web_recipe(home: Home, environment: dict[str, str], listener: socket.socket,
         home.path("log", "web.log"),
         wants_keys=True,
         descriptors={"DMS_LISTEN_FD": listener.fileno()},
-        module=WEB,
+        program=(WEB,),
     )
 
 
-def worker_recipe(home: Home, environment: dict[str, str], node_id: str) -> Recipe:
-    """Return the worker of one node."""
+def worker_recipe(home: Home, environment: dict[str, str], node_id: str, name: str, *options: str) -> Recipe:
+    """Return a Celery worker with these further options. Several nodes may run on machines of the same name."""
+    program = ("celery", "--quiet", *_workdir(), *WORKER, f"--hostname={name}.{node_id[:8]}@%h", *options)
     return Recipe(
-        "worker",
-        _python(WORKER),
-        {
-            **environment,
-            "DMS_PROCESS": "worker",
-            "DMS_NODE_ID": node_id,
-            "DMS_ALIVE_FILE": str(alive_file(home)),
-        },
-        home.path("log", "worker.log"),
+        name,
+        _python(*program),
+        {**environment, "DMS_PROCESS": name, "DMS_ALIVE_FILE": str(alive_file(home, name))},
+        home.path("log", f"{name}.log"),
         wants_keys=True,
-        module=WORKER,
+        program=program,
     )
 
 
-def network_recipe(home: Home, environment: dict[str, str], node_id: str) -> Recipe:
-    """Return the network worker, which runs the libp2p host."""
-    return Recipe(
-        NETWORK,
-        _python(NETWORK_WORKER),
-        {
-            **environment,
-            "DMS_PROCESS": NETWORK,
-            "DMS_NODE_ID": node_id,
-            "DMS_ALIVE_FILE": str(network_alive_file(home)),
-        },
-        home.path("log", "network.log"),
-        wants_keys=True,
-        module=NETWORK_WORKER,
+def _workdir() -> list[str]:
+    """Return the option that leaves the current folder if Celery, which looks there first, would find other code."""
+    shadowed = any(
+        Path(room).exists() for room in ("dmsweb", "workers", "deployments", "node", "capabilities")
     )
+    return [f"--workdir={ROOT}"] if shadowed and Path.cwd() != ROOT else []
 
 
-def alive_file(home: Home) -> Path:
-    """Return the file that a worker writes when it is ready."""
-    return home.path("run", ALIVE_FILE)
+def alive_file(home: Home, name: str) -> Path:
+    """Return the file into which the worker `name` writes its pid when it is ready."""
+    return home.path("run", f"{name}.alive")
 
 
-def network_alive_file(home: Home) -> Path:
-    """Return the file that a network worker writes when it is ready."""
-    return home.path("run", "network.alive")
-
-
-def _python(module: str) -> list[str]:
-    return [sys.executable, "-P", "-m", module]
+def _python(*program: str) -> list[str]:
+    return [sys.executable, "-P", "-m", *program]

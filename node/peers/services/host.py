@@ -19,6 +19,7 @@ from node.models import NetworkHost, Node, Peer
 from node.outside import OUTSIDE
 from node.pages.live import changed
 from node.peers.rules.delivery import Unreachable
+from node.peers.rules.hosting import WITHOUT, wanted
 
 LEASE = timedelta(seconds=NUMBERS.p2p_lease_s)
 
@@ -69,30 +70,27 @@ def host_up() -> bool:
     ).exists()
 
 
-OFF = ("off", "0", "no", "false")
-# The supervisor sets it while it waits with the network worker until this site knows another one.
-LATER = "DMS_NETWORK_LATER"
 LOOK_S = 0.1
 T = TypeVar("T")
-ALONE = "this site uses only HTTPS"
 
 
 def _put_off() -> bool:
-    """Say whether the supervisor still waits with the network worker."""
-    return bool(os.environ.get(LATER)) and not settings.DMS_HOME.network_needed.exists()
+    """Say whether the start of the host still waits for the first other site."""
+    home = settings.DMS_HOME
+    return bool(home.network_later.exists() and not home.network_needed.exists())
 
 
 def host_need(**_: Any) -> None:
-    """Have the supervisor start the network worker if it waits with that until another site is known."""
+    """Have the host start if it waits until another site is known."""
     if _put_off():
         settings.DMS_HOME.network_needed.touch()
 
 
 def host_await() -> None:
     """Start the host if it waits for the first other site, and wait until it runs."""
-    host_need()
-    if not os.environ.get(LATER):
+    if not settings.DMS_HOME.network_later.exists():
         return
+    host_need()
     # Count from the demand, so that a host which has failed does not make every later call wait.
     until = settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s
     while time.time() < until and not host_up():
@@ -101,25 +99,27 @@ def host_await() -> None:
 
 def state() -> dict[str, Any]:
     """Return the host's `state` (up, down, failed or off), `detail` in words, and `addresses`."""
-    if os.environ.get("DMS_P2P", "on").strip().lower() in OFF:
-        return {"state": "off", "detail": f"turned off (DMS_P2P): {ALONE}", "addresses": []}
+    if not wanted():
+        return {"state": "off", "detail": f"turned off (DMS_P2P): {WITHOUT}", "addresses": []}
     if _put_off():
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
     if row is None:
-        detail = f"no libp2p host has run here: {ALONE}; {DMS} doctor says whether its packages are installed"
+        detail = (
+            f"no libp2p host has run here: {WITHOUT}; {DMS} doctor says whether its packages are installed"
+        )
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     if row.state == NetworkHost.State.UP and not host_up():
         return {
             "state": NetworkHost.State.DOWN,
-            "detail": f"the libp2p host gives no sign of life: {ALONE}",
+            "detail": f"the libp2p host gives no sign of life: {WITHOUT}",
             "addresses": [],
         }
     up = row.state == NetworkHost.State.UP
     return {
         "state": row.state,
-        "detail": "" if up else f"{row.detail}: {ALONE}",
+        "detail": "" if up else f"{row.detail}: {WITHOUT}",
         "addresses": row.addresses if up else [],
     }
 

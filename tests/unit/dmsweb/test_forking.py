@@ -25,8 +25,6 @@ import json, os, sys
 with os.fdopen(int(os.environ["WORD_FD"])) as file:
     word = file.read()
 print(json.dumps([word, os.environ["COLOUR"], os.getppid(), os.getpgid(0) == os.getpid(), sys.argv[1:]]))
-with open("/proc/self/cmdline") as file:
-    print(file.read().replace("\\0", " ").strip())
 sys.exit(3)
 """
 
@@ -56,7 +54,9 @@ def started(forkable: Forkable, folder: Path):
     os.close(writer)
     with (folder / "log").open("ab") as log:
         try:
-            return forkable.start("program", {"COLOUR": "blue"}, log.fileno(), {"WORD_FD": reader})
+            return forkable.start(
+                ["program", "--loud"], {"COLOUR": "blue"}, log.fileno(), {"WORD_FD": reader}
+            )
         finally:
             os.close(reader)
 
@@ -68,8 +68,7 @@ def test_a_fork_runs_a_program_as_a_child_of_who_asked(forkable, tmp_path):
         assert process is not None
         assert (process.wait(), process.poll()) == (3, 3)
     lines = (tmp_path / "log").read_text().splitlines()
-    assert [json.loads(line) for line in lines[::2]] == [["hello", "blue", os.getpid(), True, []]] * 3
-    assert lines[1] == f"{sys.executable} -P -m program"
+    assert [json.loads(line) for line in lines] == [["hello", "blue", os.getpid(), True, ["--loud"]]] * 3
 
 
 def test_a_fork_that_is_asked_to_end_ends(forkable, tmp_path):

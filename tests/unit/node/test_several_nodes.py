@@ -104,9 +104,11 @@ def test_what_nobody_has_measured_is_said(two: tuple[Node, Node]) -> None:
 
 
 LOOK = """
-from workers.celery_worker import queues
+from dmsweb.celery import app
+from workers.runtime.queues import consumed, offer
 from workers.runtime.schedule import BEAT_SCHEDULE
-print(",".join(queues("n")), ",".join(sorted({entry["options"]["queue"] for entry in BEAT_SCHEDULE.values()})))
+offer(app, "n", ())
+print(",".join(consumed(app)), ",".join(sorted({entry["options"]["queue"] for entry in BEAT_SCHEDULE.values()})))
 """
 
 

@@ -6,8 +6,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
-from pathlib import Path
+from collections.abc import Iterator
 from types import SimpleNamespace
 
 import pytest
@@ -15,24 +14,16 @@ from celery import Celery
 
 from node.logger.rules.context import bind, request_id
 from node.wake import HERE, wake
-from workers.celery_worker import options, queues
-from workers.runtime.bootsteps import READY, Alive, Periodic, steps_add
+from workers.runtime.bootsteps import READY, Periodic, Woken
 
-
-def test_a_worker_serves_its_own_node() -> None:
-    assert queues("n1") == ["orchestrator", "network", "monitor", "executor.n1"]
-    asked = options("worker-n1", queues("n1"))
-    assert (asked["pool"], asked["queues"]) == (
-        "threads",
-        ["orchestrator", "network", "monitor", "executor.n1"],
-    )
+LOAD = "from dmsweb.celery import app; app.loader.import_default_modules();"
 
 
 def test_a_worker_loads_nothing_that_it_never_uses() -> None:
     """Each costs every start of a site processor time, and memory as long as it runs."""
     code = (
-        "import sys; from workers.celery_worker import loaded; loaded().Worker;"
-        "unused = {'celery.bin', 'prompt_toolkit', 'psycopg', 'unittest', 'django.test', 'rich'};"
+        f"import sys; {LOAD} import workers.p2p.bootstep;"
+        "unused = {'trio', 'libp2p', 'psycopg', 'unittest', 'django.test', 'rich'};"
         "print(sorted(unused & set(sys.modules)))"
     )
     environment = os.environ | {"DMS_PROCESS": "worker"}
@@ -72,9 +63,9 @@ def test_everything_is_done_once_at_start_and_then_in_its_turn() -> None:
         free.wait(30)
 
     app.conf.beat_schedule = {
-        "often": {"task": "x.often", "schedule": 0.01},
-        "rarely": {"task": "x.rarely", "schedule": 3600.0},
-        "slow": {"task": "x.slow", "schedule": 0.01},
+        "often": {"task": "x.often", "schedule": 0.01, "options": {"queue": "celery"}},
+        "rarely": {"task": "x.rarely", "schedule": 3600.0, "options": {"queue": "celery"}},
+        "slow": {"task": "x.slow", "schedule": 0.01, "options": {"queue": "celery"}},
     }
     worker = SimpleNamespace(app=app)
     step = Periodic(worker)
@@ -87,27 +78,6 @@ def test_everything_is_done_once_at_start_and_then_in_its_turn() -> None:
     finally:
         step.stop(worker)
         free.set()
-
-
-def test_the_sign_of_life_is_the_workers_pid(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    calls: list[Callable[[], None]] = []
-
-    def call_repeatedly(seconds: float, call: Callable[[], None]) -> SimpleNamespace:
-        calls.append(call)
-        return SimpleNamespace(cancel=calls.clear)
-
-    timer = SimpleNamespace(call_repeatedly=call_repeatedly)
-    consumer = SimpleNamespace(timer=timer)
-    file = tmp_path / "alive"
-    monkeypatch.setenv("DMS_ALIVE_FILE", str(file))
-    step = Alive(consumer)
-    step.start(consumer)
-    assert file.read_text() == f"{os.getpid()}\n"
-    os.utime(file, (0, 0))
-    calls[0]()
-    assert file.stat().st_mtime > 0
-    step.stop(consumer)
-    assert calls == []
 
 
 @pytest.fixture
@@ -132,7 +102,8 @@ def test_what_a_worker_wants_of_itself_needs_no_broker() -> None:
         if len(done) == 2:
             twice.set()
 
-    steps_add(app, ["mine"])
+    app.amqp.queues.select("mine")
+    HERE[:] = [Woken(app)]
     (own,) = HERE
     assert not own("x.do", (["a"],), "another's")
     assert not own("x.unknown", ("a",), "mine")
@@ -148,21 +119,12 @@ def test_what_a_worker_wants_of_itself_needs_no_broker() -> None:
     assert done == [("a", "r1"), ("a", "")]
 
 
-@pytest.mark.usefixtures("alone")
-def test_the_steps_are_added() -> None:
-    app = Celery("t", broker="memory://", set_as_current=False)
-    steps_add(app, ["monitor"])
-    assert Alive in app.steps["consumer"]
-    assert app.conf.beat_schedule
-    assert {entry["options"]["queue"] for entry in app.conf.beat_schedule.values()} == {"monitor"}
-
-
 @pytest.mark.sqlite
 def test_a_thread_keeps_its_connection_to_a_file_from_task_to_task() -> None:
     """Celery would open a new one for each task."""
     code = (
-        "from workers.celery_worker import loaded; from celery.fixups.django import DjangoWorkerFixup;"
-        "app = loaded(); from django.db import connection; connection.ensure_connection();"
+        f"{LOAD} from celery.fixups.django import DjangoWorkerFixup;"
+        "from django.db import connection; connection.ensure_connection();"
         "first = connection.connection; DjangoWorkerFixup(app).close_database();"
         "connection.ensure_connection(); print(connection.connection is first)"
     )

@@ -62,9 +62,8 @@ def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPat
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     deployment_advance(deployment.pk)
     Allocation.objects.update(lease_until=timezone.now())
-    monkeypatch.setattr(lifecycle, "local_node", lambda: node)
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
-    lifecycle.forget_claims()
+    lifecycle.forget_claims(node)
     assert not Allocation.objects.exclude(lease_until=None).exists()
 
 

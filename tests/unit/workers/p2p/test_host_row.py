@@ -17,18 +17,26 @@ from node.peers.services import host
 from node.peers.services.host import LEASE, host_leave, host_say, host_take
 
 pytest.importorskip("trio")
-from workers.p2p import bootstep
+from workers.p2p import hosting
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-class Worker(bootstep.Host):
+class Worker(hosting.Host):
     """A network worker whose loop does nothing but run."""
 
     def __init__(self, holder: str) -> None:
-        super().__init__()
+        super().__init__("127.0.0.1", threading.Event())
+        self._thread = threading.Thread(target=self.run)
         self.holder = holder
         self.runs, self.looked = threading.Event(), threading.Event()
+
+    def start(self) -> None:
+        self._thread.start()
+
+    def stop(self) -> None:
+        self._stop.set()
+        self._thread.join()
 
     def _run(self) -> str:
         self.runs.set()
@@ -44,7 +52,7 @@ class Worker(bootstep.Host):
 
 @pytest.fixture
 def second(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
-    monkeypatch.setattr(bootstep, "NUMBERS", replace(NUMBERS, p2p_beat_s=0.05))
+    monkeypatch.setattr(hosting, "NUMBERS", replace(NUMBERS, p2p_beat_s=0.05))
     worker = Worker("second")
     yield worker
     worker.stop()

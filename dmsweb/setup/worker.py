@@ -1,0 +1,69 @@
+"""The start of `celery -A dmsweb worker`: checks its options and the site, and finds the home's node and its queues."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from celery import Celery
+from celery.concurrency import get_implementation
+from django.db import Error as DatabaseFault
+from django.db import connections
+
+from capabilities.key import custody
+from capabilities.rules.garbage_collection import settled
+from capabilities.rules.refusal import Refusal
+from dmsweb.database import schema
+from node.workers.rules import on_worker_node
+from workers.runtime import lifecycle, queues
+from workers.runtime.heartbeat import RELEASE_VARIABLE
+
+MIGRATE = "run: python manage.py migrate"
+
+
+def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
+    """Prepare a worker with these options of the command line. Raises SystemExit with the reason if it cannot work."""
+    os.environ.setdefault("DMS_PROCESS", "worker")
+    try:
+        _pool_check(app, options)
+        _site_check()
+        node = lifecycle.own_node()
+        queues.offer(app, node.pk, asked=options.get("queues") or ())
+    except Refusal as refusal:
+        raise SystemExit("; ".join(filter(None, [refusal.detail, refusal.hint]))) from None
+    except DatabaseFault as fault:
+        raise SystemExit(f"the database cannot be used: {' '.join(str(fault).split())}") from None
+    finally:
+        # `--beat` forks this process, and a connection must not be shared.
+        connections.close_all()
+    os.environ["DMS_NODE_ID"] = str(node.pk)
+    os.environ[RELEASE_VARIABLE] = schema.release()
+    settled()
+
+
+def _pool_check(app: Celery, options: Mapping[str, Any]) -> None:
+    """Refuse other pools than threads. Celery itself replaces `-P prefork` by the configured pool."""
+    pool = get_implementation(options.get("pool") or app.conf.worker_pool)
+    if pool is not get_implementation("threads"):
+        raise Refusal(
+            "bad_pool",
+            f"the pool {pool.__module__.rpartition('.')[2]} cannot run these tasks, which need threads",
+            hint="leave out --pool",
+        )
+    if options.get("autoscale"):
+        raise Refusal(
+            "bad_pool",
+            "the pool of threads cannot be scaled",
+            hint="give --concurrency in place of --autoscale: threads start only when they are needed",
+        )
+
+
+def _site_check() -> None:
+    """Refuse a site without its tables or its key. A worker node compares releases with each heartbeat instead."""
+    if not on_worker_node() and not schema.is_current():
+        schema.refuse_newer()
+        if schema.pending():
+            raise Refusal("not_migrated", "the database lacks tables of this release", hint=MIGRATE)
+    if not custody.key_path().exists():
+        raise Refusal("key_not_found", f"there is no node key at {custody.key_path()}", hint=MIGRATE)

@@ -1,0 +1,21 @@
+"""The settings that decide whether a site runs a libp2p host, and from when. Standard library only."""
+
+from __future__ import annotations
+
+import os
+
+from capabilities.rules.hosts import loopback
+
+WITHOUT = "this site uses only HTTPS"
+ASKING = ("DMS_P2P", "DMS_P2P_LISTEN", "DMS_P2P_ANNOUNCE", "DMS_P2P_BOOTSTRAP", "BOOTSTRAP_PEERS")
+
+
+def wanted() -> bool:
+    """Say whether the libp2p network is enabled; DMS_P2P=off disables it."""
+    return os.environ.get("DMS_P2P", "on").strip().lower() not in ("off", "0", "no", "false")
+
+
+def at_once(bind: str) -> bool:
+    """Say whether a site needs the host before it knows another one: a setting asks, or other machines can reach it."""
+    asked = any(os.environ.get(name, "").strip() for name in ASKING)
+    return asked or os.environ.get("DMS_ADVERTISE") == "none" or not loopback(bind)

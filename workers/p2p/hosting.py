@@ -1,0 +1,178 @@
+"""Runs the site's one libp2p host under its lease.
+
+1. Take the lock row, or wait until its holder releases it or has given no sign of life for the time of a lease.
+2. Run the loop. When it ends by itself, start it again after a growing pause.
+3. Renew the lock while the loop runs. A process that has lost the row stops at once.
+4. When the worker stops, end the loop and release the row.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import random
+import socket
+import threading
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import cache, partial
+from typing import Any
+
+import psutil
+import trio
+from django.conf import settings
+from django.db import close_old_connections
+from django.utils import timezone
+
+from capabilities.key import custody
+from capabilities.rules.garbage_collection import loading
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from node.models import NetworkHost
+from node.peers.services import host
+from workers.p2p.control import SOCKET
+from workers.p2p.ports import port_choose
+from workers.p2p.rules.settings import Plan, announced_addresses, plan_of
+from workers.p2p.site import SiteCalls
+
+logger = logging.getLogger(__name__)
+State = NetworkHost.State
+
+
+class Host:
+    """Runs the loop until `stop` is set. `holder`: machine and home, because one worker of a home runs it at a time."""
+
+    def __init__(self, bind: str, stop: threading.Event) -> None:
+        self.holder = f"{socket.gethostname()}:{settings.DMS_HOME.root}"[:300]
+        self._bind = bind
+        self._stop = stop
+        self._ended: tuple[trio.lowlevel.TrioToken, trio.CancelScope] | None = None
+
+    def cancel(self) -> None:
+        """End the loop from another thread."""
+        ended = self._ended
+        if ended is not None:
+            try:
+                ended[0].run_sync_soon(ended[1].cancel)
+            except trio.RunFinishedError:
+                logger.debug("the loop has ended already")
+
+    def run(self) -> None:
+        """Run the loop in this thread, again after each fault."""
+        pause_s = NUMBERS.p2p_restart_backoff_s
+        while not self._stop.is_set():
+            if not self._taken(running=False):
+                self._stop.wait(NUMBERS.p2p_beat_s)
+                continue
+            begin = timezone.now()
+            why = self._run()
+            if self._stop.is_set():
+                break
+            if why:
+                self._say(State.FAILED, why)
+            if (timezone.now() - begin).total_seconds() > NUMBERS.p2p_restart_backoff_max_s:
+                pause_s = NUMBERS.p2p_restart_backoff_s
+            self._stop.wait(pause_s * random.uniform(0.5, 1.0))  # noqa: S311 - spreads load, guards nothing
+            pause_s = min(pause_s * 2, NUMBERS.p2p_restart_backoff_max_s)
+        self._leave()
+
+    def _run(self) -> str:
+        """Run the loop once; return why it ended, empty when it was told to stop."""
+        try:
+            plan = self._plan()
+            trio.run(self._within, _host().run, plan)
+        except BaseException as fault:  # noqa: BLE001 - this thread starts the host again after any fault
+            found = list(_leaves(fault))
+            if self._stop.is_set() and all(isinstance(one, RuntimeError | trio.Cancelled) for one in found):
+                # The library's groups of tasks may close before others that still use them.
+                return ""
+            refused = [one.detail for one in found if isinstance(one, Refusal)]
+            if refused:
+                logger.error("the libp2p host cannot run: %s", refused[0])
+                return refused[0]
+            logger.error("the libp2p host ended", exc_info=fault)
+            return "; ".join(f"{type(one).__name__}: {one}" for one in found[:3])
+        return ""
+
+    async def _within(self, run: Any, plan: Plan) -> None:
+        with trio.CancelScope() as scope:
+            self._ended = (trio.lowlevel.current_trio_token(), scope)
+            if self._stop.is_set():
+                return
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._beat, scope)
+
+                def where(peer_id: str) -> tuple[str, ...]:
+                    return announced_addresses(plan.announce or plan.listen, peer_id, _interfaces())
+
+                await run(plan, SiteCalls(self._up), settings.DMS_HOME.socket(SOCKET), where)
+
+    async def _beat(self, scope: trio.CancelScope) -> None:
+        while True:
+            if not await trio.to_thread.run_sync(partial(self._taken, running=True)):
+                logger.error("another worker holds the libp2p host of this site: this one stops")
+                scope.cancel()
+            await trio.sleep(NUMBERS.p2p_beat_s)
+
+    def _plan(self) -> Plan:
+        plan = plan_of(
+            os.environ,
+            custody.node_key().seed(),
+            bind=self._bind,
+            port=port_choose(settings.DMS_HOME.path("run", "p2p.port"), self._bind, NUMBERS.p2p_port),
+            swarm_key=settings.DMS_HOME.path("secrets", "swarm.key"),
+        )
+        home = settings.DMS_HOME
+        return replace(plan, scores=home.path("run", "p2p.scores"), members=home.path("run", "p2p.members"))
+
+    def _taken(self, *, running: bool) -> bool:
+        """Say whether this process has the lock. While the database does not answer, no host starts and none stops."""
+        try:
+            return host.host_take(self.holder, timezone.now())
+        except Exception:
+            logger.exception("the lock row of the libp2p host")
+            return running
+        finally:
+            close_old_connections()
+
+    def _up(self, addresses: Sequence[str]) -> None:
+        host.host_say(self.holder, State.UP, addresses=addresses)
+
+    def _say(self, state: NetworkHost.State, why: str) -> None:
+        try:
+            host.host_say(self.holder, state, why)
+        except Exception:
+            logger.exception("storing that the libp2p host does not run")
+        finally:
+            close_old_connections()
+
+    def _leave(self) -> None:
+        try:
+            host.host_leave(self.holder)
+        except Exception:
+            logger.exception("releasing the lock row of the libp2p host")
+        finally:
+            close_old_connections()
+
+
+def _leaves(fault: BaseException) -> list[BaseException]:
+    if isinstance(fault, BaseExceptionGroup):
+        return [leaf for one in fault.exceptions for leaf in _leaves(one)]
+    return [fault]
+
+
+def _interfaces() -> list[tuple[str, str]]:
+    found = []
+    for name, addresses in psutil.net_if_addrs().items():
+        for one in addresses:
+            if one.family in (socket.AF_INET, socket.AF_INET6) and "%" not in one.address:
+                found.append((name, one.address))
+    return found
+
+
+@cache
+def _host() -> Any:
+    """Import and return the module that runs the host. Its library takes 85 MB, so no other process imports it."""
+    with loading():
+        from workers.p2p.loop import main
+    return main
