@@ -280,6 +280,19 @@ CHANNEL_LAYERS = {
         "CONFIG": {"hosts": [{"address": REDIS_URL, "retry_on_timeout": True}], "prefix": "dms"},
     }
 }
+CACHES = {
+    "default": {
+        "BACKEND": "dmsweb.cache.SiteCache",
+        "LOCATION": REDIS_URL,
+        "KEY_PREFIX": "dms-cache",
+        "OPTIONS": {
+            "serializer": "dmsweb.cache.JsonSerializer",
+            "pool_class": "dmsweb.cache.ProcessPool",
+            "socket_connect_timeout": NUMBERS.cache_timeout_s,
+            "socket_timeout": NUMBERS.cache_timeout_s,
+        },
+    }
+}
 CELERY_BROKER_URL = REDIS_URL.replace("unix://", "redis+socket://", 1)
 # Celery checks certificates only on request. Options in the address (?ssl_ca_certs=FILE) override this.
 CELERY_BROKER_USE_SSL = {"ssl_cert_reqs": "required"} if REDIS_URL.startswith("rediss://") else None

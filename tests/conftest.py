@@ -1,8 +1,8 @@
 """Fixtures and settings of every test.
 
 A test process has a DMS_HOME of its own (tests.support.home). Settings that are only cheaper are set here: a
-fast password hasher, static files without a manifest, an in-memory broker and channel layer for tests that ask
-for no Redis.
+fast password hasher, static files without a manifest, an in-memory broker, cache and channel layer for tests
+that ask for no Redis.
 """
 
 from __future__ import annotations
@@ -72,6 +72,8 @@ def pytest_configure(config: pytest.Config) -> None:
     settings.WHITENOISE_AUTOREFRESH, settings.WHITENOISE_USE_FINDERS = True, False
     settings.CHANNEL_LAYERS = {"default": {"BACKEND": "channels.layers.InMemoryChannelLayer"}}
     settings.CELERY_BROKER_URL = "memory://"
+    # In place, because Django may have read this setting already.
+    settings.CACHES["default"] = {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}
     TransactionTestCase._fixture_teardown = empty
 
 
@@ -152,6 +154,14 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("what this machine could not show")
         for reason, count in sorted(reasons.items()):
             terminalreporter.line(f"{count:4d} x {reason}")
+
+
+@pytest.fixture(autouse=True)
+def empty_cache() -> None:
+    """Begin each test without what limits have counted in earlier ones."""
+    from django.core.cache import caches
+
+    caches["default"].clear()
 
 
 @pytest.fixture(scope="session")

@@ -24,6 +24,8 @@ import asyncio, ssl
 import django
 django.setup()
 from channels.layers import get_channel_layer
+from django.core.cache import caches
+from django.core.cache.backends.redis import RedisCache
 from dmsweb.celery import app
 from workers.remote.nodes.pipes import client
 
@@ -37,7 +39,10 @@ def channels():
 def pipes():
     client().ping()
 
-for ask in (celery, channels, pipes):
+def cache():
+    RedisCache.get(caches["default"], "a")
+
+for ask in (celery, channels, pipes, cache):
     try:
         ask()
         print(ask.__name__, "answered")
@@ -102,4 +107,4 @@ def test_a_certificate_counts_when_its_authority_is_known_or_the_address_asks_fo
 ) -> None:
     url, certificate = guarded
     found = _asked(url + asked.format(certificate=certificate), tmp_path)
-    assert found == dict.fromkeys(("celery", "channels", "pipes"), answer)
+    assert found == dict.fromkeys(("celery", "channels", "pipes", "cache"), answer)

@@ -12,7 +12,6 @@ from allauth.mfa.totp.internal import auth as totp
 from allauth.usersessions.models import UserSession
 from django.apps import apps
 from django.core import mail
-from django.core.cache import cache
 from django.db import connection
 from django.test import Client
 from django.utils import timezone
@@ -30,14 +29,6 @@ from node.actors import invocation
 from tests.unit.dmsweb.conftest import PASSWORD
 
 BOB = {"username": "bob", "password": PASSWORD}
-
-
-@pytest.fixture(autouse=True)
-def unlimited():
-    """Count tries anew."""
-    cache.clear()
-    yield
-    cache.clear()
 
 
 @pytest.fixture(autouse=True)
