@@ -1,11 +1,20 @@
 #!/usr/bin/env python
-"""Django's entry, for maintainers; people use ./dms."""
+"""Django's command line. `dmsweb.setup` has the commands that differ from Django's own."""
 
 import os
 import sys
 
-from django.core.management import execute_from_command_line
-
 if __name__ == "__main__":
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    execute_from_command_line(sys.argv)
+    try:
+        from django.core.management import execute_from_command_line
+    except ImportError:
+        sys.exit(
+            "Django is not installed: activate the virtual environment, and pip install -r requirements.txt"
+        )
+    from capabilities.rules.refusal import Refusal
+
+    try:
+        execute_from_command_line(sys.argv)
+    except Refusal as refusal:
+        sys.exit(refusal.told)

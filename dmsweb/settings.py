@@ -15,7 +15,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import INSTALLED, ROOT
 from capabilities.rules.version import version
 from dmsweb.accounts.openid.rules.groups import group_rules
-from dmsweb.database.record import refuse_another
+from dmsweb.database.record import client_name, refuse_another
 from dmsweb.env import env_bool, env_int, env_list, env_text, tls_self
 from dmsweb.home import Home
 from dmsweb.launch.broker import broker_url
@@ -64,6 +64,8 @@ CSRF_COOKIE_NAME = f"{_HOST_ONLY}dms_csrf_{DMS_PORT}"
 SESSION_COOKIE_SAMESITE = "Lax"
 
 INSTALLED_APPS = [
+    # This comes first, so that its management commands replace those of the same name.
+    "dmsweb.setup",
     # `dmsweb.urls` loads the admin's modules, so only processes that serve pages need them.
     "django.contrib.admin.apps.SimpleAdminConfig",
     "django.contrib.auth",
@@ -229,7 +231,7 @@ def _databases() -> dict[str, dict[str, Any]]:
             "CONN_MAX_AGE": 60,
             "CONN_HEALTH_CHECKS": True,
             # options of libpq, such as sslmode=verify-full and sslrootcert=/etc/ssl/db.pem
-            "OPTIONS": _timeouts() | dict(parse_qsl(parts.query)),
+            "OPTIONS": _timeouts() | client_name(DMS_HOME) | dict(parse_qsl(parts.query)),
         }
     }
 

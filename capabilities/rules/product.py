@@ -12,3 +12,4 @@ from typing import Final
 ROOT: Final = Path(__file__).resolve().parents[2]
 INSTALLED: Final = ROOT.name == "_rooms"
 DMS: Final = "dms" if INSTALLED else "./dms"
+MANAGE: Final = "python manage.py"

@@ -6,6 +6,7 @@ token that the running site does not know. The record does not contain the passw
 
 from __future__ import annotations
 
+import hashlib
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,18 @@ def note(home: Home, database: dict[str, Any]) -> None:
     path = home.path(*FILE)
     if not path.exists() or path.read_text() != text:
         path.write_text(text)
+
+
+def client_name(home: Home) -> dict[str, str]:
+    """Return libpq's option that names this home to the server: by its key file, and by the inode of its folder.
+
+    A copy of the home has the same key and another inode. A container that mounts the home has the same of both.
+    """
+    try:
+        key = hashlib.sha256(home.path("key", "dms.json").read_bytes()).hexdigest()[:12]
+    except OSError:
+        return {}
+    return {"fallback_application_name": f"dmsweb {key} {home.root.stat().st_ino}"}
 
 
 def refuse_another(home: Home) -> None:

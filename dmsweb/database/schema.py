@@ -25,7 +25,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.recorder import MigrationRecorder
 from django.db.utils import Error
 
-from capabilities.rules.product import DMS, ROOT
+from capabilities.rules.product import DMS, MANAGE, ROOT
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from dmsweb.database.router import database_of
@@ -74,17 +74,26 @@ def pending() -> bool:
     return any(one.migration_plan(one.loader.graph.leaf_nodes()) for one in executors)
 
 
-def refuse_pending() -> None:
-    """Refuse if a database lacks a migration of this release. A site that runs on it would break with the change."""
-    if pending():
-        raise Refusal(
-            "other_release_runs",
-            f"the site runs {_release() or 'an earlier release'}, and this command of release {version()} "
-            "would migrate its database; nothing was changed",
-            status=409,
-            hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach (a service: sudo {DMS} upgrade); "
-            "or use the command of the release that runs",
-        )
+def other_release_runs() -> Refusal:
+    """Return the refusal to migrate a database whose site runs, and would break with the change."""
+    return Refusal(
+        "other_release_runs",
+        f"the site runs {_release() or 'an earlier release'}, and this command of release {version()} "
+        "would migrate its database; nothing was changed",
+        status=409,
+        hint=f"upgrade the site first: {DMS} down, then {DMS} up --detach or {MANAGE} migrate "
+        f"(a service: sudo {DMS} upgrade); or use the command of the release that runs",
+    )
+
+
+def unreachable(error: Error) -> Refusal:
+    """Return the refusal for a database that accepts no connection."""
+    return Refusal(
+        "database_unreachable",
+        f"the site's database cannot be reached: {' '.join(str(error).split())}",
+        status=503,
+        hint="start the database, or correct DATABASE_URL",
+    )
 
 
 def _release() -> str:
@@ -138,7 +147,7 @@ def is_current() -> bool:
     return bool(record == {"fingerprint": fingerprint(), "applied": applied()})
 
 
-def migrate_if_needed(progress: Callable[[str], None]) -> bool:
+def migrate_if_needed(progress: Callable[[str], None], verbosity: int = 0) -> bool:
     """Migrate every database to this release; return whether that was necessary.
 
     Raises Refusal if a later release has migrated one of them, and then writes nothing.
@@ -149,7 +158,7 @@ def migrate_if_needed(progress: Callable[[str], None]) -> bool:
     with _alone():
         refuse_newer()
         for alias in settings.DATABASES:
-            _migrate(alias)
+            _migrate(alias, verbosity if alias == DEFAULT_DB_ALIAS else 0)
     path: Path = settings.DMS_HOME.path(*RECORD)
     temporary = path.with_suffix(".new")
     temporary.write_text(json.dumps({"fingerprint": fingerprint(), "applied": applied()}))
@@ -157,7 +166,7 @@ def migrate_if_needed(progress: Callable[[str], None]) -> bool:
     return True
 
 
-def _migrate(alias: str) -> None:
+def _migrate(alias: str, verbosity: int) -> None:
     """Make the tables of an empty database, or migrate one that has tables.
 
     For a second database with few tables, run only the migrations of their apps.
@@ -167,7 +176,9 @@ def _migrate(alias: str) -> None:
     """
     if tables_make(alias):
         return
-    migrate = functools.partial(call_command, "migrate", database=alias, verbosity=0, interactive=False)
+    migrate = functools.partial(
+        call_command, "migrate", database=alias, verbosity=verbosity, interactive=False
+    )
     if alias != DEFAULT_DB_ALIAS:
         for label in {model._meta.app_label for model in apps.get_models() if database_of(model) == alias}:
             migrate(label)

@@ -36,9 +36,14 @@ class SetUpFault(Exception):
 def interpreter(root: str | os.PathLike[str]) -> str:
     """Return the environment's Python after installing the locked packages; raise SetUpFault if that fails."""
     checkout = Path(root)
-    folder = place(checkout) / (".venv" if os.access(checkout, os.W_OK) else "venv")
+    folder = own_folder(checkout)
     ensure(folder, checkout, "requirements.txt")
     return str(folder / "bin" / "python")
+
+
+def own_folder(checkout: Path) -> Path:
+    """Return the folder of the environment that `./dms` maintains."""
+    return place(checkout) / (".venv" if os.access(checkout, os.W_OK) else "venv")
 
 
 def place(checkout: Path) -> Path:
@@ -114,7 +119,9 @@ def _usable(folder: Path) -> bool:
     """Say whether the environment's Python exists and still has the version of its packages."""
     python = folder / "bin" / "python"
     try:
-        made_for = (folder / "pyvenv.cfg").read_text().partition("version = ")[2].split(".")[:2]
+        # uv writes `version_info`. An environment that the user has made with it must not be taken for a broken one.
+        text = (folder / "pyvenv.cfg").read_text().replace("version_info = ", "version = ")
+        made_for = text.partition("version = ")[2].partition("\n")[0].split(".")[:2]
     except OSError:
         return False
     if (folder / UNFINISHED).exists():

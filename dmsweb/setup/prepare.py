@@ -5,21 +5,17 @@ Repeating it changes nothing. If two run at once, a lock in the home makes the s
 
 from __future__ import annotations
 
-import fcntl
 import os
 import secrets
 import socket
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
-from pathlib import Path
 
 import django
 from django.apps import apps
 
 PASSWORD_BYTES = 15
 ADMIN = "admin"
-LOCAL_TOKEN = "cli-token"  # noqa: S105 - the name of the file
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,8 +34,11 @@ class Prepared:
     release: str
 
 
-def prepare(progress: Callable[[str], None]) -> Prepared:
-    """Create what is missing in DMS_HOME and the databases; `progress` gets a short text before each slow step."""
+def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: int = 0) -> Prepared:
+    """Create what is missing in DMS_HOME and the databases; `progress` gets a short text before each slow step.
+
+    Without `admin`, a site without an administrator gets none. `verbosity` is that of Django's `migrate`.
+    """
     if not apps.ready:
         os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
         django.setup()
@@ -49,26 +48,31 @@ def prepare(progress: Callable[[str], None]) -> Prepared:
     from dmsweb.accounts.roles import roles_ensure
     from dmsweb.database.record import note
     from dmsweb.database.schema import migrate_if_needed, release
+    from dmsweb.launch.processes import table
     from dmsweb.setup.certificate import certificate_ensure
     from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
+    from dmsweb.setup.upgrade import beside_supervisor, upgrading
     from node.models import Node
 
     home = settings.DMS_HOME
     home.create()
     if os.environ.get("REDIS_URL") or os.environ.get("REDIS_URL_FILE"):
         broker_check(settings.REDIS_URL, progress)
-    with _lock(home.path("run", "prepare.lock")):
-        # This comes first because it refuses the database of a later release, and then nothing else may change.
-        migrate_if_needed(progress)
+    with upgrading(progress):
+        migrate_if_needed(progress, verbosity)
         if settings.DMS_TLS_SELF:
             certificate_ensure(home)
         note(home, settings.DATABASES["default"])
         key, first_start = key_ensure(progress)
         node = node_ensure(key, socket.gethostname(), os.environ.get("DMS_SITE_NAME", ""))
-        Node.objects.filter(pk=node.pk).update(release=release())
-        password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES))
+        # The other machines follow this release, so it must be that of the site that runs.
+        if not beside_supervisor():
+            Node.objects.filter(pk=node.pk).update(release=release())
+        password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         roles_ensure()
-        local_token_ensure(ADMIN, home.path("secrets", LOCAL_TOKEN))
+        local_token_ensure()
+        last = home.path("run", "last.json")
+        table.write_json(last, table.read_json(last) | {"did": node.identity.did, "peer_id": node.peer_id})
     return Prepared(
         keys={"dms": key.marshal().hex()},
         admin_password=password,
@@ -77,10 +81,3 @@ def prepare(progress: Callable[[str], None]) -> Prepared:
         first_start=first_start,
         release=release(),
     )
-
-
-@contextmanager
-def _lock(path: Path) -> Iterator[None]:
-    with path.open("w") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        yield

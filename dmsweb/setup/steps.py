@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from pathlib import Path
 
 import redis
+from django.conf import settings
 from django.db import transaction
 
 from capabilities.key import custody
@@ -14,9 +14,10 @@ from capabilities.key.rules import keystore
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from capabilities.rules.product import DMS
+from capabilities.people.rules import ADMIN
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.models import ApiToken, User
+from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_create
 from dmsweb.home import write_private
 from node.models import Node
@@ -54,17 +55,12 @@ def broker_check(url: str, progress: Callable[[str], None]) -> None:
         progress(f"the Redis in REDIS_URL does not answer yet: {error}")
 
 
-def key_ensure(progress: Callable[[str], None], *, further: bool = False) -> tuple[PrivateKey, bool]:
-    """Return the node's key and whether this call created it; unlock the keystore at most once.
-
-    `further` means a worker node: the database already has other nodes, whose keys are not on this machine.
-    """
+def key_ensure(progress: Callable[[str], None]) -> tuple[PrivateKey, bool]:
+    """Return the node's key and whether this call created it; unlock the keystore at most once."""
     path = custody.key_path()
     if path.exists():
         progress("unlocking the keystore")
         return custody.node_key(), False
-    if not further:
-        _refuse_other_key(path)
     progress("creating the node's key")
     key = PrivateKey.generate()
     keystore.write(path, keystore.seal(custody.KEY_NAME, key, custody.passphrase(), custody.sealing_cost()))
@@ -105,28 +101,25 @@ def admin_ensure(name: str, password: str) -> str | None:
     return password
 
 
-def local_token_ensure(name: str, path: Path) -> None:
-    """Store the API token of the local command line in `path`; replace it if the database does not have it."""
+def local_token_ensure() -> None:
+    """Store an API token of the first administrator for the local command line, unless the stored one is valid."""
+    path = settings.DMS_HOME.path("secrets", "cli-token")
     text = path.read_text().strip() if path.exists() else ""
     if text and ApiToken.objects.filter(token_key=text[:15], revoked_at=None).exists():
         return
     user = User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first()
     if user is None:
-        raise Refusal("not_found", "this site has no administrator", hint=f"{DMS} user add {name} --admin")
+        return
     _, text = ApiToken.objects.create(user=user, expiry=None, name=LOCAL_TOKEN_NAME)
     path.unlink(missing_ok=True)
     write_private(path, text)
 
 
-def _refuse_other_key(path: Path) -> None:
-    other = Node.objects.order_by("created_at").first()
-    if other is not None:
-        raise Refusal(
-            "key_not_found",
-            f"the database belongs to the node {other.name} ({other.identity.did}), but its key is not at {path}",
-            status=503,
-            hint="restore the key file and secrets/ from the backup, or start with an empty DMS_HOME",
-        )
+def superuser_complete(user: User) -> None:
+    """Give a superuser a key and the administrator's role. Before the site has a node, there is nothing to give."""
+    if Node.objects.exists():
+        role_assign(user, ADMIN)
+        local_token_ensure()
 
 
 def _free_name(hostname: str, key: PrivateKey) -> str:

@@ -11,15 +11,13 @@ from celery.concurrency import get_implementation
 from django.db import Error as DatabaseFault
 from django.db import connections
 
-from capabilities.key import custody
 from capabilities.rules.garbage_collection import settled
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
+from dmsweb.setup.completeness import refuse_incomplete
 from node.workers.rules import on_worker_node
 from workers.runtime import lifecycle, queues
 from workers.runtime.heartbeat import RELEASE_VARIABLE
-
-MIGRATE = "run: python manage.py migrate"
 
 
 def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
@@ -27,7 +25,9 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
     os.environ.setdefault("DMS_PROCESS", "worker")
     try:
         _pool_check(app, options)
-        _site_check()
+        # A worker node compares releases with each heartbeat instead.
+        if not on_worker_node():
+            refuse_incomplete()
         node = lifecycle.own_node()
         queues.offer(app, node.pk, asked=options.get("queues") or ())
     except Refusal as refusal:
@@ -57,13 +57,3 @@ def _pool_check(app: Celery, options: Mapping[str, Any]) -> None:
             "the pool of threads cannot be scaled",
             hint="give --concurrency in place of --autoscale: threads start only when they are needed",
         )
-
-
-def _site_check() -> None:
-    """Refuse a site without its tables or its key. A worker node compares releases with each heartbeat instead."""
-    if not on_worker_node() and not schema.is_current():
-        schema.refuse_newer()
-        if schema.pending():
-            raise Refusal("not_migrated", "the database lacks tables of this release", hint=MIGRATE)
-    if not custody.key_path().exists():
-        raise Refusal("key_not_found", f"there is no node key at {custody.key_path()}", hint=MIGRATE)

@@ -48,7 +48,7 @@ def join_site(name: str, progress: Callable[[str], None]) -> dict[str, Any]:
     broker_check(settings.REDIS_URL, progress)
     host = _host()
     _release_check(host)
-    key, first = key_ensure(progress, further=True)
+    key, first = key_ensure(progress)
     did = did_of(key.public)
     if did == host.identity.did:
         raise Refusal(

@@ -7,7 +7,6 @@ already. The verbs note them in the audit log.
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import sys
@@ -22,7 +21,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
 from dmsweb.cli.common.ways import told
-from dmsweb.launch.processes.table import read_json, running_pid
+from dmsweb.launch.processes.members import site_runs, site_urls
 
 ADMIN = "admin"
 NAMES = {"MachineUser": "machine_user"}
@@ -302,19 +301,15 @@ def accounts(session: Session) -> ModuleType:
     import django
 
     django.setup()
-    running = running_pid(session.home) is not None
-    if not running:
+    if not site_runs(session.home):
         # Without a running site no page waits for live updates, so a failure to publish them does not matter.
         logging.getLogger("node.pages.live").setLevel(logging.ERROR)
     from capabilities.audit.recorder import begin
     from dmsweb.accounts import services
-    from dmsweb.database.schema import is_current, refuse_pending
+    from dmsweb.database.schema import is_current
     from dmsweb.setup.prepare import prepare
 
     if not is_current():
-        # A site that does not know its DID yet is being prepared, and `prepare` waits for that.
-        if running and "did" in read_json(session.home.path("run", "site.json")):
-            refuse_pending()
         prepared = prepare(session.output.log)
         if prepared.admin_password:
             session.output.log(f"the password of {ADMIN} is {prepared.admin_password}")
@@ -336,11 +331,7 @@ def _link(session: Session, path: str) -> str:
 
     if settings.DMS_PUBLIC_URL:
         return f"{settings.DMS_PUBLIC_URL}{path}"
-    try:
-        site: Any = json.loads(session.home.path("run", "site.json").read_text())
-    except (OSError, ValueError):
-        return f"http://127.0.0.1:{settings.DMS_PORT}{path}"
-    return f"{str(site['url']).rstrip('/')}{path}"
+    return next(iter(site_urls(session.home)), f"http://127.0.0.1:{settings.DMS_PORT}") + path
 
 
 def _password() -> str:

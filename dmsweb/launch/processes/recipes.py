@@ -12,6 +12,7 @@ from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.home import Home
 from dmsweb.launch.broker import broker_command, broker_program
 from dmsweb.launch.processes.child import Recipe
+from dmsweb.launch.processes.members import SUPERVISED
 from dmsweb.launch.report import StartFault
 
 NETWORK = "network"
@@ -29,6 +30,7 @@ def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH")]))
     return {
         **({"PYTHONPATH": path} if INSTALLED else {}),
+        SUPERVISED: "1",
         "DMS_HOME": str(home.root),
         "DMS_PORT": str(port),
         "DMS_BIND": bind,

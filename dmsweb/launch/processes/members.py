@@ -1,0 +1,90 @@
+"""The processes of a site that no supervisor has started: `runserver`, uvicorn, Celery's workers and beat.
+
+Each holds a lock on a file of its own in run/members/, which describes it. The kernel releases the lock however the
+process ends, also in another container with the same home. Standard library only.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import secrets
+from contextlib import suppress
+from dataclasses import asdict, dataclass, fields
+from pathlib import Path
+
+from capabilities.rules.version import version
+from dmsweb.home import Home
+from dmsweb.launch.processes import table
+
+SUPERVISED = "DMS_SUPERVISED"
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One process. `migrations` is the hash of those that its code has, and `url` the address of a web process."""
+
+    name: str
+    pid: int
+    start_ticks: int | None
+    version: str
+    migrations: str
+    url: str = ""
+
+    @property
+    def visible(self) -> bool:
+        """Whether the pid means this process here. In another container it means another one, or none."""
+        return table.start_ticks(self.pid) == self.start_ticks
+
+
+def supervised() -> bool:
+    """Say whether a supervisor has started this process."""
+    return SUPERVISED in os.environ
+
+
+def enter(home: Home, name: str, migrations: str, url: str = "") -> Path:
+    """Record this process until it ends, or until its file is deleted; return that file."""
+    member = Member(name, os.getpid(), table.start_ticks(os.getpid()), version(), migrations, url)
+    folder = home.path("run", "members")
+    folder.mkdir(mode=0o700, exist_ok=True)
+    # The file gets its name when it is locked and complete, so that nobody takes it for that of an ended process.
+    draft = folder / secrets.token_hex(8)
+    handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    fcntl.flock(handle, fcntl.LOCK_EX)
+    os.write(handle, json.dumps(asdict(member)).encode())
+    return draft.rename(draft.with_suffix(".json"))
+
+
+def lives(file: Path) -> bool:
+    """Say whether the process of this file runs. Delete the file if it does not."""
+    with suppress(FileNotFoundError), file.open() as opened:
+        try:
+            fcntl.flock(opened, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return True
+        file.unlink()
+    return False
+
+
+def living(home: Home) -> list[Member]:
+    """Return the processes that run, the oldest first."""
+    documents = [table.read_json(file) for file in home.path("run", "members").glob("*.json") if lives(file)]
+    # A later release may describe its processes with more.
+    found = [Member(*(one[field.name] for field in fields(Member))) for one in documents if one]
+    return sorted(found, key=lambda member: member.start_ticks or 0)
+
+
+def site_urls(home: Home) -> list[str]:
+    """Return the addresses at which web processes of the site listen now, the supervisor's first.
+
+    A killed process leaves its files. Another program may have the port by now, and must not be taken for the site.
+    """
+    site = table.read_json(home.path("run", "site.json")) if table.running_pid(home) is not None else {}
+    urls = [site.get("url"), *(member.url for member in living(home))]
+    return list(dict.fromkeys(str(url).rstrip("/") for url in urls if url))
+
+
+def site_runs(home: Home) -> bool:
+    """Say whether any process of the site runs."""
+    return table.running_pid(home) is not None or bool(living(home))

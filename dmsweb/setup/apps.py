@@ -1,0 +1,25 @@
+"""The app of the management commands and system checks."""
+
+from typing import Any
+
+from django.apps import AppConfig
+from django.conf import settings
+from django.db.models.signals import post_save
+
+
+class SetupConfig(AppConfig):
+    """It has no tables."""
+
+    name = "dmsweb.setup"
+
+    def ready(self) -> None:
+        """Complete the superusers that Django creates."""
+        post_save.connect(user_saved, sender=settings.AUTH_USER_MODEL)
+
+
+def user_saved(instance: Any, created: bool, raw: bool, **_: object) -> None:
+    """Notice `createsuperuser` and `create_superuser()`. The site's own ways create a plain account first."""
+    if created and not raw and instance.is_superuser:
+        from dmsweb.setup.steps import superuser_complete
+
+        superuser_complete(instance)

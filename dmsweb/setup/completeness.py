@@ -1,0 +1,92 @@
+"""Says why this home and this database are not a complete site. It changes nothing."""
+
+from __future__ import annotations
+
+from django.conf import settings
+from django.db import Error, OperationalError, connection
+
+from capabilities.key import custody
+from capabilities.rules.product import DMS, MANAGE
+from capabilities.rules.refusal import Refusal
+from dmsweb.database import schema
+from node.workers.rules import on_worker_node
+
+# Plain SQL, because the tables may be those of an earlier release.
+HOST = "SELECT name, hostname, peer_id FROM node_node ORDER BY created_at, id LIMIT 1"
+# The connections of a machine that has crashed stay on the server for hours, but they are silent.
+OTHERS = """
+SELECT application_name FROM pg_stat_activity
+WHERE datname = current_database() AND state_change > now() - interval '30 seconds'
+"""
+ONE_HOME = (
+    "all web processes, workers and beat of a site share one home, which has its keys, logs and volumes: "
+    f"set DMS_HOME to that folder; a further machine joins with {DMS} worker"
+)
+NOT_MIGRATED = "not_migrated"
+
+
+def refuse_incomplete() -> None:
+    """Raise Refusal unless the database has this release's tables, and the home has the key of its host node."""
+    try:
+        connection.ensure_connection()
+    except OperationalError as error:
+        raise schema.unreachable(error) from None
+    current = schema.is_current()
+    if not current:
+        schema.refuse_newer()
+    refuse_other_home()
+    if (not current and schema.pending()) or _host() is None:
+        raise Refusal(
+            NOT_MIGRATED,
+            "the site is not set up for this release: tables, keys or the node are missing",
+            status=503,
+            hint=f"run {MANAGE} migrate",
+        )
+
+
+def refuse_other_home() -> None:
+    """Raise Refusal if the database belongs to a site that has another home, or if the key cannot be unlocked."""
+    host = None if on_worker_node() else _host()
+    if host is None:
+        return
+    name, hostname, peer_id = host
+    path, shared = custody.key_path(), connection.vendor == "postgresql"
+    whose = f"the database belongs to the node {name} on {hostname or 'another machine'}"
+    if not path.exists():
+        lost = "restore the key file and secrets/ from the backup, or start with an empty DMS_HOME"
+        hint = f"{ONE_HOME}. If the home is lost, restore a backup: {DMS} restore FILE --force"
+        raise Refusal(
+            "key_not_found",
+            f"{whose}, but its key is not at {path}",
+            status=503,
+            hint=hint if shared else lost,
+        )
+    key = custody.node_key()
+    if not shared:
+        return
+    home = settings.DMS_HOME.root
+    if key.public.peer_id() != peer_id:
+        raise Refusal("other_home", f"{whose}, and {home} has another key", status=503, hint=ONE_HOME)
+    if _original_runs():
+        detail = f"{whose}, which runs with another home; {home} is a copy of it"
+        raise Refusal("other_home", detail, status=503, hint=f"{ONE_HOME}. To move the site, stop it first")
+
+
+def _host() -> tuple[str, str, str] | None:
+    try:
+        with connection.cursor() as cursor:
+            cursor.execute(HOST)
+            found: tuple[str, str, str] | None = cursor.fetchone()
+    except Error:
+        return None
+    return found
+
+
+def _original_runs() -> bool:
+    """Say whether a process with the same key file in another folder uses the database (`record.client_name`)."""
+    ours = str(connection.settings_dict["OPTIONS"].get("fallback_application_name", ""))
+    key, _, folder = ours.rpartition(" ")
+    with connection.cursor() as cursor:
+        cursor.execute(OTHERS)
+        names = [str(name).rpartition(" ") for (name,) in cursor.fetchall()]
+    return bool(key) and any(theirs == key and other != folder for theirs, _, other in names)

@@ -1,0 +1,1 @@
+"""Django's own commands, extended so that they set up and run a whole site."""

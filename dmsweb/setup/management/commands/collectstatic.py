@@ -1,0 +1,21 @@
+"""`collectstatic` first fetches the browser's libraries, which the repository does not contain."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib.staticfiles.management.commands import collectstatic
+
+from dmsweb.launch.assets import collecting
+from dmsweb.setup.management.base import SiteCommand
+
+
+class Command(SiteCommand, collectstatic.Command):
+    """Without the libraries, the collected files would lack what every page asks for."""
+
+    def handle(self, **options: Any) -> Any:
+        """Collect the files."""
+        if options["dry_run"]:
+            return super().handle(**options)
+        with collecting(self.progress):
+            return super().handle(**options)

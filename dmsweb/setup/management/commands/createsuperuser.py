@@ -1,0 +1,23 @@
+"""`createsuperuser` creates an administrator: a person with a key, who is a root of the node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib.auth.management.commands import createsuperuser
+
+from dmsweb.accounts.password.hasher import in_this_process
+from dmsweb.setup.completeness import refuse_incomplete
+from dmsweb.setup.management.base import SiteCommand
+
+
+class Command(SiteCommand, createsuperuser.Command):
+    """`dmsweb.setup.steps.superuser_complete` gives the new account its key and rights."""
+
+    requires_migrations_check = False
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        """Ask for nothing unless the account can be created."""
+        refuse_incomplete()
+        with in_this_process():
+            super().handle(*args, **options)

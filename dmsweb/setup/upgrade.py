@@ -1,0 +1,74 @@
+"""The refusals and the copy of the databases that go before any change of a site's tables."""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import shutil
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from django.conf import settings
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.backup.databases import snapshot
+from dmsweb.database import schema
+from dmsweb.launch.processes import members, table
+from dmsweb.setup.completeness import refuse_other_home
+
+COPY = "before-change"
+# This file in the copy says that the migrations after it have not ended.
+UNFINISHED = ".unfinished"
+
+
+@contextmanager
+def upgrading(progress: Callable[[str], None]) -> Iterator[None]:
+    """Be the only one who prepares the site; a second one waits. Raise Refusal before anything has changed."""
+    home = settings.DMS_HOME
+    with home.path("run", "prepare.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        current = schema.is_current()
+        if not current:
+            schema.refuse_newer()
+        refuse_other_home()
+        if not current and schema.pending():
+            if _other_release_runs():
+                raise schema.other_release_runs()
+            # `./dms upgrade` has made the service's copy, and goes back to it by itself.
+            if schema.applied()["default"] > 0 and not home.of_service:
+                _copy(home.path(COPY), progress)
+        yield
+        home.path(COPY, UNFINISHED).unlink(missing_ok=True)
+
+
+def beside_supervisor() -> bool:
+    """Say whether `./dms up` runs the site, and has prepared it itself."""
+    home = settings.DMS_HOME
+    site = table.read_json(home.path("run", "site.json"))
+    # A site that does not know its DID yet is still being prepared.
+    return not members.supervised() and "did" in site and table.running_pid(home) is not None
+
+
+def _other_release_runs() -> bool:
+    """A web process of this release may run: it waits for the tables."""
+    ours = schema.fingerprint()
+    return beside_supervisor() or any(one.migrations != ours for one in members.living(settings.DMS_HOME))
+
+
+def _copy(folder: Path, progress: Callable[[str], None]) -> None:
+    before = json.dumps(schema.applied())
+    with suppress(FileNotFoundError):
+        if (folder / UNFINISHED).read_text() != before:
+            return  # the last attempt broke off halfway, and the copy is from before it
+    progress(f"copying the databases to {folder}")
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(mode=0o700)
+    try:
+        snapshot(folder)
+    except (Refusal, OSError) as fault:
+        # Often the server is newer than this machine's pg_dump. Such a site must still be able to upgrade.
+        shutil.rmtree(folder)
+        progress(f"going on without a copy: {fault.told if isinstance(fault, Refusal) else fault}")
+    else:
+        (folder / UNFINISHED).write_text(before)
