@@ -227,6 +227,7 @@ class Numbers(BidNumbers):
     allocation_stop_grace_s: float = 10.0
     starts_at_once: int = 64
     ends_at_once: int = 32
+    steps_at_once: int = 16
     # Time for deployments that a restarted worker finds in these states; 0 means no limit. Committing is quick, but
     # pulling an image may take longer. A silent job may still run on its provider, up to `job_orphaned_s`.
     restore_committing_s: float = 60.0
@@ -448,7 +449,7 @@ class Numbers(BidNumbers):
     stop_grace_s: float = 7.0
     process_log_max_bytes: int = 16 * (1 << 20)
     redis_max_memory_bytes: int = 256 * (1 << 20)
-    worker_threads: int = 16
+    worker_threads: int = 160  # Celery starts them on demand; `workers.runtime.pool` divides them
 
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0

@@ -50,8 +50,7 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
         reference = f"{store.host}/{name}:1"
         push(docker_client, reference, size=SIZE)
         asked = image_pull_ask(node, world.make_owner(), reference)
-        cleaning.turn(node)
-        wait_for(lambda: not Image.objects.filter(pk=asked.pk, state="pulling").exists(), what="the pull")
+        cleaning.pull(node, cleaning.stock_of(node), asked)
         return Image.objects.get(node=node, label=reference)
 
     return pull
@@ -141,7 +140,7 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     volume = volume_mounted(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
     volume_measured(volume.pk, 2 << 20, timezone.now())
     asked = image_pull_ask(node, world.make_owner("bob"), reference)
-    cleaning.turn(node)
-    wait_for(lambda: Image.objects.get(pk=asked.pk).state == "failed", what="the refusal")
+    cleaning.pull(node, cleaning.stock_of(node), asked)
+    assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress
     assert "does not fit" in told and "volumes hold 2" in told and "image list" in told

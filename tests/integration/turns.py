@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -21,20 +21,8 @@ from workers.executors import registry
 from workers.executors.base import Executor
 from workers.executors.docker.images.base import REFERENCE
 from workers.health.runner import Alarm, Runner
-from workers.runtime.threads import ThreadPool
 
 WAIT_S = 60.0
-
-
-class Here(ThreadPool):
-    """Does the work at once, in the caller's thread."""
-
-    def __init__(self) -> None:
-        super().__init__("here", limit=1)
-
-    def take(self, key: Hashable, work: Callable[[], object]) -> bool:
-        work()
-        return True
 
 
 class Site:
@@ -44,7 +32,7 @@ class Site:
         self.node = node
         self.owner = owner
         self.executors = registry.executors(node.identity.did)
-        self.runner = Runner(node.pk, self.executors, pool=Here(), alarm=Alarm())
+        self.runner = Runner(node.pk, self.executors, begin=lambda _, work: work(), alarm=Alarm())
 
     @property
     def docker(self) -> Executor:

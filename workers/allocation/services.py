@@ -10,7 +10,6 @@ named by allocation and attempt, so starting an existing one adopts it. Ends are
 
 from __future__ import annotations
 
-import functools
 import logging
 from collections.abc import Mapping
 from contextlib import suppress
@@ -53,7 +52,7 @@ from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import Node
 from node.selectors import local_ids
-from node.wake import HERE, NETWORK, wake
+from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
 from workers.allocation.request import request_of
 from workers.executors.base import (
@@ -69,7 +68,6 @@ from workers.files.results import KEEP_RESULTS, keep_results
 from workers.health.runner import ALARM
 from workers.image.cleaning import with_room
 from workers.log.source import keep_logs
-from workers.runtime.threads import BURST_IDLE_S, ThreadPool
 from workers.secret.fetching import Awaited, with_secrets
 from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 from workers.volume.services import SIZES, volume_awaited
@@ -78,7 +76,6 @@ from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 # The exit code of a process that was killed.
 KILLED = 137
 ADVANCE = "workers.tasks.orchestrate.advance"
-ADVANCES = ThreadPool("advance", limit=NUMBERS.worker_threads, idle_s=BURST_IDLE_S, again=True)
 
 
 def advance(deployment_id: str) -> str:
@@ -90,14 +87,6 @@ def advance(deployment_id: str) -> str:
         return deployment_advance(deployment_id)
     wake(ADVANCE, deployment_id, queue="orchestrator")
     return ""
-
-
-def advance_in_thread(deployment_id: str) -> None:
-    """Advance the deployment, in a worker through a thread that merges simultaneous requests for one deployment."""
-    if HERE:
-        ADVANCES.take(deployment_id, functools.partial(deployment_advance, deployment_id))
-    else:
-        deployment_advance(deployment_id)
 
 
 logger = logging.getLogger(__name__)

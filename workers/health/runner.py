@@ -27,10 +27,9 @@ from deployments.secret.services import covers_on
 from deployments.services.advance import deployment_advance
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.health.checks import Answer, Asked, ask
-from workers.runtime.threads import ThreadPool
+from workers.runtime.threads import Work, in_thread
 
 logger = logging.getLogger(__name__)
-CHECKS = ThreadPool("check", limit=NUMBERS.health_checks_at_once)
 Key = tuple[str, int]
 
 
@@ -69,21 +68,21 @@ class Watched:
 
 
 class Runner:
-    """Checks the allocations on one node. `clock` must be monotonic."""
+    """Checks the allocations on one node. `begin` gives a check its thread, and `clock` must be monotonic."""
 
     def __init__(
         self,
         node_id: UUID,
         having: Mapping[str, Executor],
         *,
-        pool: ThreadPool = CHECKS,
+        begin: Callable[[str, Work], None] = in_thread,
         alarm: Alarm = ALARM,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._alarm = alarm
         self._node_id = node_id
         self._executors = having
-        self._pool = pool
+        self._begin_check = begin
         self._clock = clock
         self._watched: dict[Key, Watched] = {}
         self._rows_at = float("-inf")
@@ -116,13 +115,17 @@ class Runner:
             if one.due_at > now:
                 following = min(following, one.due_at)
                 break
+            if busy.total() >= NUMBERS.health_checks_at_once:
+                break  # the end of a check wakes the runner
             if busy[one.row.owner_id] >= NUMBERS.health_checks_of_owner_at_once:
                 continue
             one.busy = True
-            if self._pool.take(key, functools.partial(self._ask, key, one)):
-                busy[one.row.owner_id] += 1
-            else:
+            try:
+                self._begin_check("check", functools.partial(self._ask, key, one))
+            except RuntimeError:  # the machine has no thread left: the next turn tries again
                 one.busy = False
+                break
+            busy[one.row.owner_id] += 1
         return max(0.02, following - self._clock())
 
     def _rows_every_s(self) -> float:
@@ -151,7 +154,7 @@ class Runner:
         return Watched(row, Asked(row.execution_id, row.name, row.dns_name, spec), plan, begun, due)
 
     def _ask(self, key: Key, one: Watched) -> None:
-        """Check one allocation and handle the result. This runs in a thread of the pool."""
+        """Check one allocation and handle the result. This runs in a thread of its own."""
         began = self._clock()
         try:
             if self._watched.get(key) is not one:

@@ -33,7 +33,7 @@ from node.models import Image, Node
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.registry import executors
-from workers.runtime.threads import ThreadPool
+from workers.runtime.pool import send_once
 
 if TYPE_CHECKING:
     from workers.executors.docker.images.stock import Seen, Stock
@@ -44,7 +44,7 @@ Result = TypeVar("Result")
 FULL = "no space left on device"
 # How many bytes to free before each further try to pull an image. Nobody knows its size beforehand.
 LACKING = (1, 256 << 20, 1 << 30, 4 << 30, 1 << 62)
-PULLS = ThreadPool("image", limit=4)
+PULL = "workers.tasks.images.pull"
 
 
 def stock_of(node: Node) -> Stock | None:
@@ -64,7 +64,7 @@ def turn(node: Node, lacking: int = 0) -> int:
     state = (node.executors or {}).get("docker") or {}
     for row in pulls_open(node):
         if stock is not None and state.get("available"):
-            PULLS.take(row.pk, functools.partial(_pull, node, stock, row), (row.owner_id,))
+            send_once(PULL, row.pk, queue=f"executor.{node.pk}")
         else:
             pull_ended(row, f"{node.name} has no container engine: {state.get('detail') or 'none was found'}")
     if stock is None or not state.get("available"):
@@ -172,7 +172,7 @@ def _login(row: Image) -> dict[str, Any]:
     return login_of(row.owner, row.wanted)
 
 
-def _pull(node: Node, stock: Stock, row: Image) -> None:
+def pull(node: Node, stock: Stock, row: Image) -> None:
     """Pull an image that somebody has asked for, and store the result."""
     live = True
 

@@ -13,18 +13,13 @@ from deployments.vm.services import demand_disk_room
 from node.models import Node
 from workers.files.downloads import downloaded
 from workers.files.store import Store
-from workers.image.cleaning import PULLS, full_for
+from workers.image.cleaning import full_for
 
 TOLD_S = 2.0
 
 
-def fetch_named(node: Node) -> None:
-    """Start the downloads that have not ended. One that was interrupted continues."""
-    for row in VmImage.objects.filter(state=VmImage.State.FETCHING):
-        PULLS.take(f"vm-{row.pk}", partial(_fetch, node, row), (row.owner_id,))
-
-
-def _fetch(node: Node, row: VmImage) -> None:
+def fetch(node: Node, row: VmImage) -> None:
+    """Download a disk image, and store the result. A download that was interrupted continues."""
     rows, told = VmImage.objects.filter(pk=row.pk), 0.0
 
     def say(text: str) -> None:

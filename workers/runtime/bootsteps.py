@@ -7,7 +7,6 @@ third of an idle worker's time for calendar schedules that nothing here needs.
 
 from __future__ import annotations
 
-import functools
 import heapq
 import logging
 import os
@@ -22,20 +21,14 @@ from celery.signals import celeryd_after_setup, worker_ready, worker_shutting_do
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 
-from capabilities.rules.numbers import NUMBERS
 from node.logger import services as logger_settings
-from node.logger.rules.context import request_id
-from node.logger.rules.spans import carried
 from node.models import Node
-from node.wake import HERE
+from node.wake import send
 from workers.runtime import lifecycle
 from workers.runtime.home_lock import HomeLock
 from workers.runtime.queues import OF_THE_NODE, consumed
-from workers.runtime.threads import BURST_IDLE_S, Later, ThreadPool
-from workers.runtime.tracing import counted
 
 logger = logging.getLogger(__name__)
-TURNS = ThreadPool("turn", limit=NUMBERS.worker_threads, idle_s=BURST_IDLE_S)
 # Between two tasks. Those with the same interval would otherwise always run at once, each in a thread that first opens
 # a connection to the database, which costs more than most of these tasks.
 APART_S = 0.03
@@ -49,31 +42,6 @@ def ready(**_: Any) -> None:
     They must wait for the first heartbeat, because the site may have redeployed the work of a lost worker node.
     """
     READY.set()
-
-
-class Woken:
-    """Runs the tasks for which the worker's own process wakes it.
-
-    A wake-up for a task that already runs makes it run once more afterwards, and not twice at the same time.
-    """
-
-    def __init__(self, app: Celery) -> None:
-        self._app = app
-        self._pool = ThreadPool("woken", limit=NUMBERS.worker_threads, idle_s=BURST_IDLE_S, again=True)
-        self._later = Later("woken-later")
-
-    def __call__(self, name: str, args: tuple[Any, ...], queue: str, after_s: float = 0.0) -> bool:
-        """Hand the task to a thread, after a pause of `after_s`; False when another worker must run it."""
-        task = self._app.tasks.get(name) if queue in consumed(self._app) else None
-        if task is None:
-            return False
-        run = functools.partial(counted, task, *args, request=request_id(), trace=carried())
-        hand_over = functools.partial(self._pool.take, (name, repr(args)), run)
-        if after_s:
-            self._later.take(after_s, hand_over)
-        else:
-            hand_over()
-        return True
 
 
 class Periodic(bootsteps.StartStopStep):
@@ -99,10 +67,8 @@ class Periodic(bootsteps.StartStopStep):
         due = [(begun + place * APART_S, name) for place, name in enumerate(entries)]
         while due and not self._stop.wait(due[0][0] - time.monotonic()):
             at, name = due[0]
-            task = app.tasks[entries[name]["task"]]
-            # If the previous run has not ended, this one is skipped.
-            if entries[name]["options"]["queue"] in consumed(app):
-                TURNS.take(name, functools.partial(counted, task))
+            if (queue := entries[name]["options"]["queue"]) in consumed(app):
+                send(entries[name]["task"], queue=queue)
             # A machine that was suspended does not catch up on missed runs.
             heapq.heapreplace(due, (max(at, time.monotonic() - 1.0) + entries[name]["schedule"], name))
 
@@ -113,7 +79,6 @@ def own_tasks(instance: Any, **_: Any) -> None:
     from workers.runtime.schedule import BEAT_SCHEDULE
 
     instance.app.conf.beat_schedule = BEAT_SCHEDULE
-    HERE[:] = [Woken(instance.app)]
 
 
 class NodeWorker(bootsteps.StartStopStep):

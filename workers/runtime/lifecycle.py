@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 import threading
 from collections.abc import Callable
@@ -16,13 +15,12 @@ from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import did_of
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import drop_leases
-from deployments.models import Allocation
 from node.machine.services.hardware import WORKER_STARTED, node_event, record_facts, record_sample
 from node.models import Node
 from node.selectors import local_node
+from node.wake import send
 from node.workers.rules import on_worker_node
 from workers.allocation import reconciliation
-from workers.allocation import services as run
 from workers.executors.base import Executor
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
@@ -30,26 +28,19 @@ from workers.health.runner import ALARM, Runner
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE, now_s
 from workers.runtime.key_agent import KeyHolder
-from workers.runtime.threads import ENDS
-from workers.tasks.execute import start_in_thread, stop_in_thread
+from workers.tasks.execute import collect, take_up
 
 logger = logging.getLogger(__name__)
 STOP = threading.Event()
 
 
-def _collect(execution_id: str) -> None:
-    """Store what an execution has left, in its owner's part of the threads: long logs must not delay other ends."""
-    owner = Allocation.objects.filter(execution_id=execution_id).values_list("owner_id").first()
-    ENDS.take(("collect", execution_id), functools.partial(run.collect, execution_id), owner or ())
-
-
-def _watch(executor: Executor, node_did: str) -> None:
+def _watch(executor: Executor, node: Node) -> None:
     def ended(execution_id: str) -> None:
-        ENDS.take(("ended", execution_id), functools.partial(_collect, execution_id))
+        send(collect.name, execution_id, queue=f"executor.{node.pk}")
 
     while not STOP.is_set():
         try:
-            executor.watch(node_did, ended, STOP)
+            executor.watch(node.identity.did, ended, STOP)
         except Exception:
             logger.exception("watching the executor %s; trying again", executor.name)
         close_old_connections()
@@ -61,7 +52,7 @@ def _take_over() -> None:
     # Start the watches first, so that no error below prevents them. They also report earlier ends.
     for executor in executors(node.identity.did).values():
         name = f"watch-{executor.name}"
-        threading.Thread(target=_watch, args=(executor, node.identity.did), name=name, daemon=True).start()
+        threading.Thread(target=_watch, args=(executor, node), name=name, daemon=True).start()
     checks = Runner(node.pk, executors(node.identity.did))
     threading.Thread(target=checks.run, args=(STOP,), name="health", daemon=True).start()
     steps: dict[str, Callable[[], object]] = {
@@ -69,7 +60,7 @@ def _take_over() -> None:
         "executors": lambda: record_executors(node),
         "facts": lambda: record_facts(node),
         "sample": lambda: record_sample(node),
-        "waiting work": lambda: reconciliation.take_up(node, start=start_in_thread, stop=stop_in_thread),
+        "waiting work": lambda: take_up(node),
         "executions": lambda: reconciliation.compare(node),
     }
     for what, step in steps.items():

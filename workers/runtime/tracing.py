@@ -57,19 +57,6 @@ def task_begins(task: Any = None, **_: Any) -> None:
         _begun[threading.get_ident()] = (time.perf_counter(), span)
 
 
-def counted(task: Any, *args: Any, request: str = "", trace: str = "") -> None:
-    """Run a task directly for the request with this id, within its trace, and count it like a task from the broker."""
-    task_begins(task)
-    begin(request=request)
-    state = "failure"
-    try:
-        with TRACES.span(task.name, within=trace):
-            task(*args)
-        state = "success"
-    finally:
-        task_ends(task, state)
-
-
 @task_postrun.connect
 def task_ends(task: Any = None, state: str = "", retval: Any = None, **_: Any) -> None:
     """Count the task and clear its request id, because the thread's next task may belong to another request."""

@@ -14,6 +14,7 @@ from deployments.allocation.services.lifecycle import with_all
 from deployments.allocation.services.recovery import kept_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from node.models import Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
 from workers.allocation import reconciliation
@@ -23,8 +24,10 @@ from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
 from workers.files.cleaning import clean_if_due
-from workers.runtime.threads import ENDS, STARTS
+from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Part, holder_in, send_once
 from workers.volume.services import SIZES
+
+NETWORKS = Part("networks", 8)
 
 
 def alone(work: Callable[[], None]) -> Callable[[], None]:
@@ -42,42 +45,47 @@ def alone(work: Callable[[], None]) -> Callable[[], None]:
     return turn
 
 
-def start_in_thread(allocation_id: str) -> None:
-    """Start the allocation in a separate thread, because its image may take long."""
-    STARTS.take(
-        allocation_id, functools.partial(run.allocation_start, allocation_id), holder_of(allocation_id)
-    )
-
-
-def stop_in_thread(allocation_id: str) -> None:
-    """Stop the allocation in a separate thread, because it has a grace period."""
-    # A site's jobs must all end soon after their lease, so its people do not divide its part.
-    ENDS.take(
-        ("stop", allocation_id),
-        functools.partial(run.allocation_stop, allocation_id),
-        holder_of(allocation_id)[:1],
-    )
-
-
 @shared_task
+@STARTS(holder_of)
 def start(allocation_id: str) -> None:
-    """Start one allocation."""
-    start_in_thread(allocation_id)
+    """Start one allocation, with the pull or build of its image."""
+    run.allocation_start(allocation_id)
 
 
+# A site's jobs must all end soon after their lease, so its people do not divide its part.
 @shared_task
+@ENDS(lambda allocation_id: holder_of(allocation_id)[:1])
 def stop(allocation_id: str) -> None:
-    """Stop one allocation."""
-    stop_in_thread(allocation_id)
+    """Stop one allocation, within its grace period."""
+    run.allocation_stop(allocation_id)
 
 
 @shared_task
+@ENDS(holder_in(Allocation, key="execution_id"))
+def collect(execution_id: str) -> None:
+    """Store the cause, the log and the results of an execution that has ended, and remove it."""
+    run.collect(execution_id)
+
+
+def take_up(node: Node) -> None:
+    """Advance the deployments that can proceed, and send a task for each allocation that waits for this node."""
+    here = f"executor.{node.pk}"
+    reconciliation.take_up(
+        node,
+        start=lambda allocation_id: send_once(start.name, allocation_id, queue=here),
+        stop=lambda allocation_id: send_once(stop.name, allocation_id, queue=here),
+    )
+
+
+@shared_task
+@STEPS()
 def settle(deployment_id: str) -> None:
     """Note which allocations of a deployment are up."""
     run.settle(deployment_id)
 
 
 @shared_task
+@NETWORKS()
 def prepare(deployment_id: str, executor: str) -> None:
     """Create what the deployment's allocations will share on this node, while their resources are committed."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
@@ -85,6 +93,7 @@ def prepare(deployment_id: str, executor: str) -> None:
 
 
 @shared_task
+@NETWORKS()
 def clean_up(deployment_id: str) -> None:
     """Remove what the deployment's allocations shared on this node, such as their network."""
     if Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
@@ -105,8 +114,8 @@ def sweep() -> None:
     if any(state.get("lost_at") for state in (node.executors or {}).values()):
         # Look for a lost executor more often than for the others, because work waits for it.
         record_executors(node)
-    reconciliation.take_up(node, start=start_in_thread, stop=stop_in_thread)
-    if STARTS.at_rest:
+    take_up(node)
+    if not POOL.used(STARTS):
         reconciliation.stand_by(node, wanted=True)
 
 

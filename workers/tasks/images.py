@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from celery import shared_task
 
+from deployments.models import VmImage
+from node.models import Image
 from node.selectors import local_node
 from node.workers.rules import on_worker_node
 from workers.allocation import reconciliation
-from workers.image import cleaning
-from workers.image.named import fetch_named
+from workers.image import cleaning, named
+from workers.runtime.pool import Part, holder_in, send_once
 from workers.tasks.execute import alone
+
+PULLS = Part("images", 4)
 
 
 @shared_task
@@ -20,4 +24,23 @@ def look() -> None:
     with reconciliation.guarded("looking at the images on", node.name):
         cleaning.turn(node)
         if not on_worker_node():
-            fetch_named(node)
+            for key in VmImage.objects.filter(state=VmImage.State.FETCHING).values_list("pk", flat=True):
+                send_once(download.name, key, queue=f"executor.{node.pk}")
+
+
+@shared_task(name=cleaning.PULL)
+@PULLS(holder_in(Image))
+def pull(image_id: int) -> None:
+    """Pull a container image that somebody has asked for."""
+    node = local_node()
+    row = Image.objects.select_related("owner").filter(pk=image_id, state=Image.State.PULLING).first()
+    if row is not None and (stock := cleaning.stock_of(node)) is not None:
+        cleaning.pull(node, stock, row)
+
+
+@shared_task
+@PULLS(holder_in(VmImage))
+def download(image_id: int) -> None:
+    """Download a disk image that somebody has named."""
+    for row in VmImage.objects.filter(pk=image_id, state=VmImage.State.FETCHING):
+        named.fetch(local_node(), row)

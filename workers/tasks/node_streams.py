@@ -1,6 +1,6 @@
 """Serves logs, terminals and ports of this node to other nodes of the site.
 
-Each log and terminal has its own thread, because it may last for hours.
+Each log and terminal has its own thread, because it may last for hours. The asking side limits their number.
 """
 
 from __future__ import annotations
@@ -10,31 +10,27 @@ from typing import Any
 
 from celery import shared_task
 
-from capabilities.rules.numbers import NUMBERS
 from workers.connection import serving
 from workers.remote.nodes import server
-from workers.runtime.threads import ThreadPool
-
-LOGS = ThreadPool("node-logs", limit=NUMBERS.log_followers_max)
-TERMINALS = ThreadPool("node-terminals", limit=NUMBERS.exec_sessions_max)
+from workers.runtime.threads import in_thread
 
 
 @shared_task(name="workers.tasks.elsewhere.logs")
 def logs(pipe: str, allocation_id: str, what: str, query: dict[str, Any]) -> None:
     """Write the log of an allocation on this node into a pipe."""
-    LOGS.take(pipe, functools.partial(server.logs, pipe, allocation_id, what, query))
+    in_thread("node-log", functools.partial(server.logs, pipe, allocation_id, what, query))
 
 
 @shared_task(name="workers.tasks.elsewhere.terminal")
 def terminal(pipe: str, allocation_id: str, command: dict[str, Any]) -> None:
     """Open a terminal in an allocation on this node, and connect it to a pipe."""
-    TERMINALS.take(pipe, functools.partial(server.terminal, pipe, allocation_id, command))
+    in_thread("node-terminal", functools.partial(server.terminal, pipe, allocation_id, command))
 
 
 @shared_task(name="workers.tasks.elsewhere.volume")
 def volume(pipe: str, volume_id: int, command: dict[str, Any]) -> None:
     """Work on the files of a volume on this node, and connect the work to a pipe."""
-    TERMINALS.take(pipe, functools.partial(server.volume, pipe, volume_id, command))
+    in_thread("node-terminal", functools.partial(server.volume, pipe, volume_id, command))
 
 
 @shared_task

@@ -5,18 +5,21 @@ from __future__ import annotations
 from celery import shared_task
 
 from deployments.nodes.services.freed_resources import resources_freed
+from deployments.services.advance import deployment_advance
 from node.models import Node
 from node.selectors import host_node
-from workers.allocation.services import advance_in_thread
+from workers.runtime.pool import STEPS
 
 
 @shared_task
+@STEPS()
 def advance(deployment_id: str) -> None:
     """Advance the deployment as far as possible."""
-    advance_in_thread(deployment_id)
+    deployment_advance(deployment_id)
 
 
 @shared_task
+@STEPS()
 def room(node_id: str) -> None:
     """Do what is possible now that resources of the node have become free. They are for the site's queue, too."""
     for node in Node.objects.select_related("identity").filter(pk=node_id):

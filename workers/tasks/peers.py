@@ -3,49 +3,41 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 
 from celery import shared_task
-from django.db import connections
 from django.utils import timezone
 
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.models import Peer
 from node.peers.services import hello, network, outgoing, revocations
 from node.peers.services.host import host_up
+from node.wake import NETWORK
+from workers.runtime.pool import ASKS, send_once
 from workers.tasks.execute import alone
 
 logger = logging.getLogger(__name__)
 
 
-def each(peers: list[Peer], work: Callable[[Peer], object]) -> None:
-    """Do `work` with each site, several at once, so that a site that does not answer does not delay the others."""
+def with_site(peer: Peer, work: Callable[[Peer], object]) -> None:
+    """Do `work` with a site. That the site refuses or does not answer is no fault of the task."""
+    try:
+        work(peer)
+    except Refusal as refusal:
+        logger.info("%s: %s", peer, refusal.detail)
 
-    def one(peer: Peer) -> None:
-        try:
-            work(peer)
-        except Refusal as refusal:
-            logger.info("%s: %s", peer, refusal.detail)
-        except Exception:
-            logger.exception("with %s", peer)
-        finally:
-            connections.close_all()
 
-    if peers:
-        # Begin with the sites that answered last time, so that they do not wait for the others.
-        peers = sorted(peers, key=lambda peer: peer.state == "unreachable")
-        with ThreadPoolExecutor(min(len(peers), NUMBERS.peer_hellos_at_once), "peers") as pool:
-            list(pool.map(one, peers))
+def _for_each(peers: Iterable[Peer], task: str) -> None:
+    """Send a task for each site. Those that answered last time come first, so that they do not wait for the others."""
+    for peer in sorted(peers, key=lambda peer: peer.state == "unreachable"):
+        send_once(task, peer.pk, queue=NETWORK)
 
 
 @shared_task(name=hello.GREET)
-@alone
 def greet() -> None:
-    """Say hello to every known site, and fetch its new revocations."""
-    each(list(Peer.objects.filter(blocked_at=None).order_by("pk")), hello.greet)
+    """Say hello to every known site."""
+    _for_each(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
 
 
 @shared_task(name="workers.tasks.peers.announce")
@@ -60,6 +52,7 @@ def announce() -> None:
 
 
 @shared_task(name=revocations.TELL)
+@ASKS()
 def tell_revocations(keys: list[str]) -> None:
     """Send revocations to all sites by gossip, if this site has a libp2p host."""
     try:
@@ -70,20 +63,30 @@ def tell_revocations(keys: list[str]) -> None:
 
 
 @shared_task(name=hello.GREET_BACK)
+@ASKS()
 def greet_back(pk: int) -> None:
-    """Say hello to one site that has just contacted this one."""
-    each(list(Peer.objects.filter(pk=pk, blocked_at=None)), hello.greet)
+    """Say hello to one site, and fetch its new revocations."""
+    for peer in Peer.objects.filter(pk=pk, blocked_at=None):
+        with_site(peer, hello.greet)
 
 
 @shared_task(name=hello.GREET_OTHERS)
 def greet_others(pk: int, since_s: float) -> None:
     """Say hello to all sites but one, unless they got a hello since then."""
     since = datetime.fromtimestamp(since_s, UTC)
-    each(list(Peer.objects.filter(blocked_at=None).exclude(pk=pk).exclude(greeted_at__gt=since)), hello.greet)
+    others = Peer.objects.filter(blocked_at=None).exclude(pk=pk).exclude(greeted_at__gt=since)
+    _for_each(others, hello.GREET_BACK)
 
 
 @shared_task(name=outgoing.DELIVER)
-@alone
 def deliver() -> None:
     """Send the messages that wait for other sites."""
-    each(outgoing.due(timezone.now()), outgoing.deliver)
+    _for_each(outgoing.due(timezone.now()), deliver_to.name)
+
+
+@shared_task
+@ASKS()
+def deliver_to(pk: int) -> None:
+    """Send the messages that wait for one site."""
+    for peer in Peer.objects.filter(pk=pk, blocked_at=None):
+        with_site(peer, outgoing.deliver)

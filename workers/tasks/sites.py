@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import logging
 
 from celery import shared_task
@@ -19,34 +18,30 @@ from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
 from deployments.remote.services import conversation, ended_jobs, reports, shares
 from deployments.remote.services.grants import ensemble_grant
+from deployments.services.advance import deployment_advance
 from deployments.services.timeline import REPORT
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
 from node.peers.services.sending import ask, of_peer
 from node.volume.people import PEOPLE_SINCE
+from node.wake import NETWORK
 from workers.allocation.reconciliation import guarded
-from workers.allocation.services import advance_in_thread
 from workers.remote.bids import bids_ask
 from workers.remote.volumes import deleted_there, to_delete
-from workers.runtime.threads import ThreadPool
+from workers.runtime.pool import ASKS, Part, holder_in, send_once
 
 logger = logging.getLogger(__name__)
 BID = "/dms/deployment/bid"
-# Each of these has its own threads, so that a site that does not answer delays only its own deployments.
-SHARES = ThreadPool("shares", limit=NUMBERS.shares_at_once, again=True)
-ROUNDS = ThreadPool("rounds", limit=NUMBERS.rounds_at_once)
-REPORTS = ThreadPool("reports", limit=NUMBERS.reports_at_once, again=True)
+# Each of these has its own part of the pool, so that a site that does not answer delays only its own deployments.
+SHARES = Part("shares", NUMBERS.shares_at_once)
+ROUNDS = Part("rounds", NUMBERS.rounds_at_once)
+REPORTS = Part("reports", NUMBERS.reports_at_once, urgent=True)
 
 
 @shared_task(name=rounds.COLLECT)
+@ROUNDS(holder_in(BidRequest, "deployment__owner_id"))
 def collect(request_id: int) -> None:
-    """Ask for the bids of a bidding round, in a separate thread."""
-    owner = BidRequest.objects.filter(pk=request_id).values_list("deployment__owner_id").first()
-    ROUNDS.take(request_id, functools.partial(round_collect, request_id), owner or ())
-
-
-def round_collect(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
     request = rounds.round_begin(request_id, timezone.now())
     if request is None:
@@ -55,10 +50,11 @@ def round_collect(request_id: int) -> None:
     bids_ask(request, peers)
     edges_measure(request)
     rounds.round_close(request, timezone.now())
-    advance_in_thread(str(request.deployment_id))
+    deployment_advance(str(request.deployment_id))
 
 
 @shared_task(name=SEND_BIDS)
+@ASKS(lambda did, *_: (did,))
 def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
     """Send this site's bids to the site that asked by gossip, because gossip has no answers."""
     bids = received_requests.answered(did, ensemble_id, nonce)
@@ -76,13 +72,8 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 
 
 @shared_task(name=shares.STEP)
+@SHARES(holder_in(Share, "site"))
 def step(share_id: int) -> None:
-    """Send the messages that are due to a share's site, in a separate thread."""
-    site = Share.objects.filter(pk=share_id).values_list("site").first()
-    SHARES.take(share_id, functools.partial(share_step, share_id), site or ())
-
-
-def share_step(share_id: int) -> None:
     """Send the due messages to a share's site until there are no more, or the site does not answer."""
     share = conversation.share_claim(share_id, timezone.now())
     while share is not None:
@@ -90,7 +81,7 @@ def share_step(share_id: int) -> None:
         conversation.share_let_go(share)
         if answered is None:
             return
-        advance_in_thread(share.deployment_id)
+        deployment_advance(share.deployment_id)
         if not answered:
             return
         share = conversation.share_claim(share_id, timezone.now())
@@ -129,13 +120,8 @@ def _say(share: Share) -> bool | None:
 
 
 @shared_task(name=REPORT)
+@REPORTS(holder_in(Deployment, "site"))
 def report(deployment_id: str) -> None:
-    """Report the state of a job to its orchestrator, in a separate thread."""
-    site = Deployment.objects.filter(pk=deployment_id).values_list("site").first()
-    REPORTS.take(deployment_id, functools.partial(job_report, deployment_id), site or ())
-
-
-def job_report(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, and repeat this while the state has changed meanwhile."""
     while (due := reports.report_due(deployment_id, timezone.now())) is not None:
         job, document, digest = due
@@ -168,13 +154,13 @@ def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to shares, and due reports of jobs."""
     now = timezone.now()
     for request_id in rounds.rounds_uncollected(now):
-        collect(request_id)
+        send_once(collect.name, request_id, queue=NETWORK)
     for key in shares.shares_due(now):
-        step(key)
+        send_once(step.name, key, queue=NETWORK)
     with guarded("ending", "jobs without an orchestrator"):
         ended_jobs.jobs_let_go(now)
     for deployment_id in (*redeploy.shares_watch(now), *queue.ask_again(now)):
         with guarded("advancing", deployment_id):
-            advance_in_thread(deployment_id)
+            deployment_advance(deployment_id)
     for job in ended_jobs.jobs_due(now):
-        report(job)
+        send_once(report.name, job, queue=NETWORK)

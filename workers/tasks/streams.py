@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 from functools import cache
 
 from celery import shared_task
@@ -11,15 +10,16 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.selectors import holder_of
 from deployments.remote.services.reports import KEEP_LOG
+from node.wake import NETWORK
 from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
-from workers.runtime.threads import ThreadPool
+from workers.runtime.pool import Part, send_once
 from workers.tasks.execute import alone
 
-KEEPING = ThreadPool("kept-logs", limit=NUMBERS.remote_logs_at_once, again=True)
-COPYING = ThreadPool("kept-results", limit=NUMBERS.remote_logs_at_once)
+KEEPING = Part("logs from elsewhere", NUMBERS.remote_logs_at_once)
+COPYING = Part("results from elsewhere", NUMBERS.remote_logs_at_once)
 
 
 @cache
@@ -29,20 +29,18 @@ def sampler() -> RemoteSampler:
 
 
 @shared_task(name=KEEP_LOG)
+@KEEPING(holder_of)
 def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
-    KEEPING.take(
-        allocation_id, functools.partial(remote_logs.keep_if_due, allocation_id), holder_of(allocation_id)
-    )
-    keep_results(allocation_id)
+    send_once(KEEP_RESULTS, allocation_id, queue=NETWORK)
+    remote_logs.keep_if_due(allocation_id)
 
 
 @shared_task(name=KEEP_RESULTS)
+@COPYING(holder_of)
 def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site."""
-    COPYING.take(
-        allocation_id, functools.partial(remote_results.fetch_if_due, allocation_id), holder_of(allocation_id)
-    )
+    remote_results.fetch_if_due(allocation_id)
 
 
 @shared_task(name="workers.tasks.streams.logs")
@@ -50,9 +48,9 @@ def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
     now = timezone.now()
     for key in remote_logs.due(now):
-        keep_log(key)
+        send_once(KEEP_LOG, key, queue=NETWORK)
     for key in remote_results.due(now):
-        keep_results(key)
+        send_once(KEEP_RESULTS, key, queue=NETWORK)
 
 
 @shared_task(name="workers.tasks.streams.sample")

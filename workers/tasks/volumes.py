@@ -1,4 +1,4 @@
-"""Tasks about volumes on other sites, on the queue `network`."""
+"""Tasks that walk through the volumes of this node, and those about volumes on other sites, on the queue `network`."""
 
 from __future__ import annotations
 
@@ -14,19 +14,40 @@ from deployments.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import allowed_at, may_ask
 from node.volume.people import COMPARE, PEOPLE_SINCE
+from node.wake import NETWORK
 from workers.remote.volumes import compare_with, deleted_there, to_delete
-from workers.tasks.execute import alone
-from workers.tasks.peers import each
+from workers.runtime.pool import ASKS, Part, holder_in, send_once
+from workers.tasks.peers import with_site
+from workers.volume.services import MEASURE, REMOVE, SIZES, volume_remove
+
+WALKS = Part("volumes", 2)
+
+
+@shared_task(name=MEASURE)
+@WALKS(holder_in(Volume))
+def measure(volume_id: int) -> None:
+    """Measure a volume that is too large for the sweep."""
+    for row in Volume.objects.filter(pk=volume_id):
+        SIZES.measure(row)
+
+
+@shared_task(name=REMOVE)
+@WALKS(holder_in(Volume))
+def remove(volume_id: int) -> None:
+    """Delete the files of a volume that somebody has deleted."""
+    for row in Volume.objects.filter(pk=volume_id, delete_wanted=True):
+        volume_remove(row)
 
 
 @shared_task(name=COMPARE)
+@ASKS()
 def compare(did: str) -> None:
     """Compare the volumes with one site, after a start, an end, a deletion or its upgrade."""
-    _with(Peer.objects.filter(did=did))
+    for peer in _able(Peer.objects.filter(did=did)):
+        with_site(peer, _compare)
 
 
 @shared_task(name="workers.tasks.volumes.known")
-@alone
 def known() -> None:
     """Compare the volumes with the sites that are known to have some, or that run something."""
     running = Share.objects.filter(state=Share.State.ALLOCATED).values("site")
@@ -34,7 +55,6 @@ def known() -> None:
 
 
 @shared_task(name="workers.tasks.volumes.search")
-@alone
 def search() -> None:
     """Ask the other sites that have ever bid: this one may have been restored from a backup, or upgraded."""
     sites = Peer.objects.filter(did__in=Node.known.values("site"))
@@ -42,11 +62,16 @@ def search() -> None:
 
 
 def _with(peers: QuerySet[Peer]) -> None:
+    for peer in _able(peers):
+        send_once(COMPARE, peer.did, queue=NETWORK)
+
+
+def _able(peers: QuerySet[Peer]) -> list[Peer]:
     able = [peer for peer in peers.filter(blocked_at=None) if peer.reaches(PEOPLE_SINCE)]
     if able and not may_ask(LIST, time.time_ns()):
         allowed = allowed_at(LIST, time.time_ns())
         able = [peer for peer in able if peer.did in allowed]
-    each(able, _compare)
+    return able
 
 
 def _compare(peer: Peer) -> None:

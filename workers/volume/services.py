@@ -39,7 +39,7 @@ from node.volume.services import (
 )
 from workers.executors.base import ExecutorError, Mount
 from workers.executors.registry import executors
-from workers.runtime.threads import ThreadPool
+from workers.runtime.pool import send_once
 from workers.volume.folders import (
     folder_of,
     found_folders,
@@ -49,7 +49,8 @@ from workers.volume.folders import (
 )
 
 logger = logging.getLogger(__name__)
-WALKS = ThreadPool("volume", limit=2)
+MEASURE = "workers.tasks.volumes.measure"
+REMOVE = "workers.tasks.volumes.remove"
 # The pause after a measurement is this many times as long as the measurement.
 PAUSE_FACTOR = 20.0
 
@@ -75,7 +76,7 @@ class Sizes:
         looked_at = timezone.now()
         volumes_found(node, found_folders(root), looked_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
-            WALKS.take(("delete", row.pk), functools.partial(volume_remove, row), (row.owner_id,))
+            send_once(REMOVE, row.pk, queue=f"executor.{node.pk}")
         _settle_ended(node)
         now = timezone.now()
         idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
@@ -83,7 +84,7 @@ class Sizes:
             if self._due.get(row.pk, 0.0) > time.monotonic():
                 continue
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
-                WALKS.take(row.pk, functools.partial(self.measure, row), (row.owner_id,))
+                send_once(MEASURE, row.pk, queue=f"executor.{node.pk}")
 
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""

@@ -149,13 +149,13 @@ def bids_in(deployment: Deployment) -> BidRequest:
     with pytest.MonkeyPatch.context() as patch:
         # A machine that stands still for a while must not end the round before the played site has answered.
         patch.setattr(rounds, "NUMBERS", replace(NUMBERS, bid_window_s=60.0))
-        sites.round_collect(request.pk)
+        sites.collect(request.pk)
     return request
 
 
 def steps(deployment: Deployment) -> None:
     for share in Share.objects.filter(deployment=deployment).order_by("pk"):
-        sites.share_step(share.pk)
+        sites.step(share.pk)
 
 
 def again(deployment: Deployment) -> Deployment:

@@ -31,13 +31,6 @@ from workers.tasks import sites
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 
 
-@pytest.fixture
-def here(here: House, monkeypatch: pytest.MonkeyPatch) -> House:
-    # What a hand would do is done at once.
-    monkeypatch.setattr(sites.ROUNDS, "take", lambda _, work, holder: work())
-    return here
-
-
 def able(here: House) -> None:
     """Let this site have room of its own."""
     Onboarding.objects.create(
@@ -54,13 +47,18 @@ def past(seconds: float, *, begun: bool) -> None:
 
 @pytest.mark.parametrize("begun", [False, True])
 def test_a_round_whose_collector_has_died_is_collected_by_the_next(
-    here: House, there: Provider, begun: bool
+    here: House, there: Provider, begun: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    sent = []
+    monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: sent.append((task, *args)))
     deployment = submitted(here)
     past(NUMBERS.bid_window_s + NUMBERS.sites_sweep_s, begun=begun)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.PREPARING
+    sent.clear()
     sites.sweep()
+    assert sent == [(sites.collect.name, BidRequest.objects.get().pk)]
+    sites.collect(sent[0][1])
     assert (again(deployment).status, deployment.attempt) == (states.COMMITTING, 1)
 
 

@@ -141,8 +141,6 @@ def test_a_site_that_cannot_be_reached_is_named(here: House, there: Provider) ->
 def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
     here: House, there: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    taken: dict[Any, Any] = {}
-    monkeypatch.setattr(sites.ROUNDS, "take", lambda key, work, holder: taken.update({key: work}))
     allowed_s: list[float] = []
     carry = there.other.carry
 
@@ -155,8 +153,6 @@ def test_a_site_that_is_away_keeps_no_round_and_nobody_else_waiting(
     request = BidRequest.objects.get()
     Peer.objects.update(last_error_at=timezone.now(), last_error="no connection")
     sites.collect(request.pk)
-    assert (list(taken), there.told) == ([request.pk], [])
-    taken[request.pk]()
     assert there.told[0] == "request"
     assert allowed_s[0] <= NUMBERS.bid_unreachable_s
 

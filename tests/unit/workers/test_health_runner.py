@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -15,22 +15,19 @@ from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError
 from workers.health import runner as module
 from workers.health.runner import Alarm, Runner
-from workers.runtime.threads import ThreadPool
 
 pytestmark = pytest.mark.django_db(transaction=True)
 CHECK = {"type": "command", "exec": ["check"], "interval": "10s", "retries": 2}
 
 
-class Held(ThreadPool):
+class Held:
     """Keeps the work until it is told to do it."""
 
     def __init__(self) -> None:
-        super().__init__("held", limit=1)
         self.work: list[Callable[[], object]] = []
 
-    def take(self, key: Hashable, work: Callable[[], object]) -> bool:
+    def __call__(self, name: str, work: Callable[[], object]) -> None:
         self.work.append(work)
-        return True
 
     def do(self) -> int:
         work, self.work = self.work, []
@@ -81,7 +78,7 @@ class Bench:
     def renew(self) -> None:
         """Begin anew, as a restarted worker."""
         having: Any = {"process": self.engine}
-        self.runner = Runner(self.node.pk, having, pool=self.hands, alarm=self.alarm, clock=lambda: self.now)
+        self.runner = Runner(self.node.pk, having, begin=self.hands, alarm=self.alarm, clock=lambda: self.now)
 
     def turn(self, later_s: float = 0.0) -> int:
         """Let time pass and take a turn; return how many were asked."""

@@ -59,5 +59,5 @@ def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator
         Token.objects.update(expires_at=timezone.now())
         assert not authorize(identity_for_peer(orchestrator.did), path).allowed
         Job.objects.update(next_at=timezone.now() - timedelta(seconds=1))
-        sites.job_report(ID)
+        sites.report(ID)
         assert authorize(identity_for_peer(orchestrator.did), path).allowed
