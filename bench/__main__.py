@@ -71,6 +71,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", metavar="NAME", help=", ".join(names()))
     parser.add_argument("--json", action="store_true", help="One JSON document on stdout.")
     parser.add_argument("--seed", type=int, help="For the benches that draw by chance.")
+    parser.add_argument("--release", help="For the bench `release`: a commit, a tag or a .tar.gz file.")
     arguments = parser.parse_args()
     unknown = sorted(set(arguments.names) - set(names()))
     if unknown:
@@ -78,6 +79,8 @@ def main() -> int:
     wanted = arguments.names or names()
     if arguments.seed is not None:
         os.environ["DMS_BENCH_SEED"] = str(arguments.seed)
+    if arguments.release:
+        os.environ["DMS_BENCH_RELEASE"] = arguments.release
     results: list[dict[str, Any]] = []
     broken = 0
     with engine() if len(wanted) > 1 else nullcontext():
@@ -90,10 +93,10 @@ def main() -> int:
         print(json.dumps({"results": results}, indent=1))
     else:
         for item in results:
-            mark = "meets" if item["pass"] else "MISSES"
             taken = f"{item['ours']:.4g} against {item['floor']:.4g} {item['unit']}"
-            bar = f"{mark} {item['bar']:g} on {item['bar_on']}"
-            print(f"{item['name']}: {taken}; {item['ratio']:.3g} times the floor; {bar}")
+            bar = "no bar" if item["bar"] is None else f"bar {item['bar']:g} on {item['bar_on']}"
+            mark = "passes" if item["pass"] else "FAILS"
+            print(f"{item['name']}: {taken}; {item['ratio']:.3g} times the floor; {bar}; {mark}")
     return 0 if not broken and all(item["pass"] for item in results) else 1
 
 

@@ -20,7 +20,7 @@ from bench.result import Result
 THREADS = 16
 WRITES = 300
 PAUSE_S = 0.005  # the other process writes now and then, and must not wait for the busy one
-BAR_MS = 50.0
+BAR = 1.0
 FLOOR_LIMIT_S = 20.0
 GATED = "dmsweb.database.sqlite"
 BARE = "django.db.backends.sqlite3"
@@ -114,7 +114,7 @@ def run() -> list[Result]:
     """Measure with and without the gate."""
     floor, _, _ = measure(BARE, FLOOR_LIMIT_S)
     ours, _, _ = measure(GATED, FLOOR_LIMIT_S * 3)
-    return [Result("contend", round(ours, 2), round(floor, 2), "ms (p99)", BAR_MS, ours < BAR_MS)]
+    return [Result.at_most(BAR, "contend", ours, floor, "ms (p99)")]
 
 
 if __name__ == "__main__":

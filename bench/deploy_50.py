@@ -81,7 +81,7 @@ def _all_running(site: BenchSite, deployments: list[str]) -> float:
     return max(map(_running_at, found))
 
 
-def _ours(site: BenchSite, count: int, each: int) -> float:
+def until_all_run(site: BenchSite, count: int, each: int) -> float:
     """Return how long `count` deployments of `each` containers take."""
     body = {"Ensemble": _ensemble(each), "DeadlineSeconds": PATIENCE_S}
     begun = time.time()
@@ -146,14 +146,14 @@ def run() -> list[Result]:
         with Swarm() as engine:
             os.environ["DOCKER_HOST"] = engine.address
             with BenchSite(home) as site:
-                site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
-                _ours(site, 1, 1)  # builds the image
+                site.onboard()
+                until_all_run(site, 1, 1)  # builds the image
                 ways: dict[str, Callable[[], float]] = {
                     "bridge": lambda: _bare(0),
                     "bare": lambda: _bare(1),
                     "bare-apart": lambda: _bare(COUNT),
-                    "together": lambda: _ours(site, 1, COUNT),
-                    "apart": lambda: _ours(site, COUNT, 1),
+                    "together": lambda: until_all_run(site, 1, COUNT),
+                    "apart": lambda: until_all_run(site, COUNT, 1),
                     "swarm": lambda: engine.service(COUNT, IMAGE, COMMAND, cpu=CORES, ram=f"{RAM_MIB}m"),
                 }
                 for _ in range(ROUNDS):
@@ -165,9 +165,7 @@ def run() -> list[Result]:
     names = ("together", "apart", "bare", "bare-apart", "swarm")
     together, apart, bare, bare_apart, swarm = (statistics.median(taken[name]) for name in names)
     return [
-        Result("deploy-50", together, bare, "s", BAR_RATIO, together <= BAR_RATIO * bare, "ratio"),
-        Result(
-            "deploy-50-apart", apart, bare_apart, "s", BAR_RATIO, apart <= BAR_RATIO * bare_apart, "ratio"
-        ),
-        Result("deploy-50-swarm", together, swarm, "s", 1.0, together < swarm, "ratio"),
+        Result.at_most(BAR_RATIO, "deploy-50", together, bare, "s"),
+        Result.at_most(BAR_RATIO, "deploy-50-apart", apart, bare_apart, "s"),
+        Result.at_most(1.0, "deploy-50-swarm", together, swarm, "s"),
     ]

@@ -17,7 +17,7 @@ from bench.result import Result
 from bench.site import BenchSite
 
 ROUNDS = 10
-ADDED_BAR_S = 0.15
+BAR = 1.3
 IMAGE = "dms.local/base:1"
 ENSEMBLE = f"""
 version: "V1"
@@ -55,7 +55,8 @@ def _wait(site: BenchSite, deployment: str, states: set[str]) -> dict[str, Any]:
     raise TimeoutError(f"{deployment} is still {info['Status']}")
 
 
-def _ours(site: BenchSite) -> float:
+def until_running(site: BenchSite) -> float:
+    """Return how long one container takes; shut it down."""
     begun = time.time()
     deployment = _post(site, "/dms/node/deployment/new", {"Ensemble": ENSEMBLE})["EnsembleID"]
     info = _wait(site, deployment, {"Running"})
@@ -78,24 +79,15 @@ def _docker_run() -> float:
 
 
 def run() -> list[Result]:
-    """Measure both in turn and return medians in seconds; the bar is the floor + 0.15 s."""
+    """Measure both in turn and return medians in seconds."""
     home = Path(tempfile.mkdtemp(prefix="dms-bench-"))
     try:
         with BenchSite(home) as site:
-            site.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
-            _ours(site)  # builds the image
-            pairs = [(_ours(site), _docker_run()) for _ in range(ROUNDS)]
+            site.onboard()
+            until_running(site)  # builds the image
+            pairs = [(until_running(site), _docker_run()) for _ in range(ROUNDS)]
     finally:
         shutil.rmtree(home, ignore_errors=True)
     ours = statistics.median(pair[0] for pair in pairs)
     floor = statistics.median(pair[1] for pair in pairs)
-    return [
-        Result(
-            name="deploy-one",
-            ours=ours,
-            floor=floor,
-            unit="s",
-            bar=floor + ADDED_BAR_S,
-            passed=ours <= floor + ADDED_BAR_S,
-        )
-    ]
+    return [Result.at_most(BAR, "deploy-one", ours, floor, "s")]

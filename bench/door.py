@@ -14,14 +14,13 @@ from bench.result import Result
 if TYPE_CHECKING:
     from node.actors.rules.envelope import Envelope
 
-BAR_PER_S = 1_000.0
 MESSAGES = 3_000
 ROUNDS = 3
 PATH = "/public/hello"
 
 
 def run() -> list[Result]:
-    """Measure the rate of one process, best of three rounds; the bar is messages per second."""
+    """Measure the rate of one process, best of three rounds."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-door-") as folder:
         _site(Path(folder))
         best, floor = 0.0, 0.0
@@ -32,7 +31,7 @@ def run() -> list[Result]:
         from node.actors import actor
 
         actor.stop()
-    return [Result("door", best, floor, "envelopes/s", BAR_PER_S, best >= BAR_PER_S)]
+    return [Result("door", best, floor, "envelopes/s")]
 
 
 def _site(folder: Path) -> None:

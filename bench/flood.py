@@ -17,14 +17,13 @@ from bench.hosts import Site, Sites, connected, ended
 from bench.result import Result
 
 LASTS_S, EVERY_S = 20.0, 0.05
-BAR_MS = 250.0
 ROOT = Path(__file__).resolve().parent.parent
 
 
 def run() -> list[Result]:
     """Measure p99 of questions over libp2p, first in quiet."""
     quiet_ms, flooded_ms = ended(_flooded)
-    return [Result("flood others p99", flooded_ms, quiet_ms, "ms", BAR_MS, flooded_ms < BAR_MS)]
+    return [Result("flood others p99", flooded_ms, quiet_ms, "ms")]
 
 
 async def _flooded(found: list[Any]) -> None:

@@ -1,9 +1,9 @@
 """Hostile bytes for a minute: envelopes and tokens that are nearly right, read as the door reads them.
 
 Every input is a good message of this run with some of it changed: bits, slices, numbers, names, nesting, encodings. It
-must be read, or refused with a reason; nothing else may be raised, none may take more than 50 ms of CPU, and memory
-must not grow. `ours` is the slowest in milliseconds, the floor the slowest of the good messages. DMS_BENCH_SEED says
-what is drawn, DMS_FUZZ_S for how long.
+must be read, or refused with a reason; nothing else may be raised, and memory must not grow. `ours` is the slowest in
+milliseconds of CPU, the floor the slowest of the good messages. DMS_BENCH_SEED says what is drawn, DMS_FUZZ_S for how
+long.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from capabilities.token.rules.tokens import TokenList, verify
 from node.actors.rules.envelope import Envelope
 
 SECONDS = 60.0
-BAR_MS = 50.0
 GROWTH_MAX_BYTES = 48 << 20
 WORDS = (
     b"null", b"-1", b"1e999", b"18446744073709551616", b"0.5", b"[]", b"{}", b'""', b"true", b"NaN",
@@ -151,5 +150,5 @@ def run() -> list[Result]:
         print(f"{said}\n  {data!r}", file=sys.stderr)
     grown = outcome.grown_bytes / (1 << 20)
     print(f"{outcome.inputs} inputs, {outcome.accepted} accepted, {grown:.1f} MiB grown", file=sys.stderr)
-    good = not outcome.crashes and outcome.slowest_ms < BAR_MS and outcome.grown_bytes < GROWTH_MAX_BYTES
-    return [Result("fuzz", outcome.slowest_ms, outcome.slowest_good_ms, "ms (slowest)", BAR_MS, good)]
+    good = not outcome.crashes and outcome.grown_bytes < GROWTH_MAX_BYTES
+    return [Result("fuzz", outcome.slowest_ms, outcome.slowest_good_ms, "ms (slowest)", passed=good)]

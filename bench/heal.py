@@ -17,7 +17,7 @@ from bench.hosts import Sites, connected, ended, full, until
 from bench.result import Result
 
 HOSTS = 6
-BAR_S = 15.0
+BAR = 1.5
 
 
 def run() -> list[Result]:
@@ -26,7 +26,7 @@ def run() -> list[Result]:
 
     ours = ended(_healed)
     floor = NUMBERS.p2p_redial_backoff_max_s
-    return [Result("heal 6", ours, floor, "s", BAR_S, ours < BAR_S)]
+    return [Result.at_most(BAR, "heal 6", ours, floor, "s")]
 
 
 async def _healed(found: list[Any]) -> None:

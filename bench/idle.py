@@ -1,65 +1,51 @@
-"""An idle site: memory of all its processes (sum of PSS) and the processor time it takes; its libp2p host's alone, too.
+"""An idle site: memory of all its processes (sum of PSS) and the processor time that they take.
 
-The floors are what the parts cost without us: the sum for an empty application in as many processes, and nothing.
+These are plain figures. The bench `release` compares the memory with that of an earlier release.
 """
 
 from __future__ import annotations
 
-import json
-import os
 import tempfile
 import time
 from pathlib import Path
-from typing import Any
+
+import psutil
 
 from bench.result import Result
 from bench.site import BenchSite
 
 SETTLE_S = 15.0
 WATCH_S = 30.0
-MEMORY_BAR_BYTES = 280e6
-PROCESSOR_BAR_PERCENT = 1.5
-HOST_MEMORY_BAR_BYTES = 190e6
-HOST_PROCESSOR_BAR_PERCENT = 2.0
-# An empty Django application: web 89 MB, worker 94 MB; Redis 4 MB.
-MEMORY_FLOOR_BYTES = 187e6
-# What the library takes once it is imported.
-HOST_MEMORY_FLOOR_BYTES = 85e6
 
 
 def run() -> list[Result]:
     """Bring a site up, let it settle, watch it do nothing."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as folder, BenchSite(Path(folder) / "home") as site:
-        deadline = time.monotonic() + SETTLE_S
-        # The host comes when the rest is there already.
-        while "network" not in _processes(site) and time.monotonic() < deadline:
-            time.sleep(0.5)
-        time.sleep(SETTLE_S)
-        pids = {name: entry["pid"] for name, entry in _processes(site).items()}
-        before, begun = {name: _processor_s(pid) for name, pid in pids.items()}, time.monotonic()
+        memory = memory_at_rest_mb(site)
+        before, begun = _processor_s(site), time.monotonic()
         time.sleep(WATCH_S)
-        passed = time.monotonic() - begun
-        percent = {name: 100 * (_processor_s(pid) - before[name]) / passed for name, pid in pids.items()}
-        memory = {name: float(entry["pss_bytes"]) for name, entry in _processes(site).items()}
-    measured = [
-        ("idle-memory", sum(memory.values()), MEMORY_FLOOR_BYTES, "bytes", MEMORY_BAR_BYTES),
-        ("idle-processor", sum(percent.values()), 0.0, "% of a core", PROCESSOR_BAR_PERCENT),
-    ]
-    if "network" in memory:
-        host = memory["network"], percent["network"]
-        measured += [
-            ("idle-host-memory", host[0], HOST_MEMORY_FLOOR_BYTES, "bytes", HOST_MEMORY_BAR_BYTES),
-            ("idle-host-processor", host[1], 0.0, "% of a core", HOST_PROCESSOR_BAR_PERCENT),
-        ]
-    return [Result(name, value, floor, unit, bar, value < bar) for name, value, floor, unit, bar in measured]
+        percent = 100 * (_processor_s(site) - before) / (time.monotonic() - begun)
+    return [Result("idle-memory", memory, 0.0, "MB"), Result("idle-processor", percent, 0.0, "% of a core")]
 
 
-def _processes(site: BenchSite) -> dict[str, Any]:
-    """Return the site's processes that run, by name."""
-    status = json.loads(site.cli("status", "--json"))
-    return {entry["name"]: entry for entry in status["processes"] if entry["pid"]}
+def memory_at_rest_mb(site: BenchSite) -> float:
+    """Let a site settle that has just started, and return the PSS of all its processes."""
+    time.sleep(SETTLE_S)
+    return float(sum(process.memory_full_info().pss for process in _processes(site))) / 1e6
 
 
-def _processor_s(pid: int) -> float:
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+def _processes(site: BenchSite) -> list[psutil.Process]:
+    """Return the supervisor and everything below it, also what `status` does not list."""
+    from dmsweb.home import Home
+    from dmsweb.launch.processes.table import running_pid
+
+    pid = running_pid(Home(site.home))
+    if not pid:
+        raise RuntimeError(f"the site in {site.home} has ended")
+    supervisor = psutil.Process(pid)
+    return [supervisor, *supervisor.children(recursive=True)]
+
+
+def _processor_s(site: BenchSite) -> float:
+    times = [process.cpu_times() for process in _processes(site)]
+    return sum(one.user + one.system + one.children_user + one.children_system for one in times)

@@ -13,14 +13,13 @@ from bench.hosts import Sites, connected, ended
 from bench.result import Result
 
 OTHERS, TIMES = 20, 3
-BAR_S = 3.0
 
 
 def run() -> list[Result]:
     """Measure the slowest of some; the floor is when the one that it connects to knows it."""
     rows = ended(_joined)
     ours, floor = max(rows)
-    return [Result("join 20", ours, floor, "s", BAR_S, ours < BAR_S)]
+    return [Result("join 20", ours, floor, "s")]
 
 
 async def _joined(found: list[Any]) -> None:

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 FEW, MANY = 10, 10_000
 ROUNDS = 40
-BAR_MS = 100.0
 # Each way to ask one of the lists; {id} is the beginning of an id that is there.
 ASKED = {
     "list-rest": (
@@ -88,7 +87,7 @@ def run() -> list[Result]:
         ours = many[slowest].p95_ms
         print(f"{name}: slowest is {slowest[2]} as {slowest[1]}", file=sys.stderr)
         floor = max(taken.p95_ms for key, taken in few.items() if key[0] == name)
-        results.append(Result(name, ours, floor, "ms (p95)", BAR_MS, ours < BAR_MS))
+        results.append(Result(name, ours, floor, "ms (p95)"))
     grown = {
         key: (few[key].queries, many[key].queries) for key in few if many[key].queries > few[key].queries
     }

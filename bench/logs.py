@@ -19,7 +19,6 @@ from bench.site import BenchSite
 
 ALLOCATIONS = 20
 WATCH_S = 15.0
-BAR_S = 0.2
 LOOK_EVERY_S = 0.002
 # Ten lines, twenty-five times a second, each with the moment of its writing.
 WRITER = (
@@ -108,5 +107,4 @@ def run() -> list[Result]:
             _wait(site, deployment, {"Completed"})
     finally:
         shutil.rmtree(home, ignore_errors=True)
-    seen = _p99(ours)
-    return [Result("logs", seen, _p99(floor), "s (p99)", BAR_S, seen <= BAR_S)]
+    return [Result("logs", _p99(ours), _p99(floor), "s (p99)")]

@@ -21,14 +21,12 @@ NODES, BIDS_EACH, PROVIDERS, EDGES = 20, 500, 2_000, 25
 # From edges that half the earth keeps to ones within a continent.
 EDGES_MS = (200.0, 100.0, 60.0)
 ROUNDS = 3
-BAR_MS = 200.0
 # What is found in the time there is, beside what twenty times the steps find.
 LONG_STEPS = 400_000
 GAP_BAR = 1.25
 OFFERS, REQUESTS = 10_000, 200
 # What bids tell of, and how much of it there is for each hundredth of a core.
 UNITS = {"cpu_centicores": 1, "ram_bytes": 10_000_000, "disk_bytes": 100_000_000, "ports": 10, "gpu nodes": 1}
-REQUEST_BAR_MS = 10.0
 
 
 def problem(seed: int, edge_ms: float) -> Problem:
@@ -88,7 +86,7 @@ def _requests(seed: int) -> list[Result]:
         taken.append(_ms(functools.partial(_placed, asked)))
         floors.append(_ms(functools.partial(look_at_all, asked)))
     p99, floor = statistics.quantiles(taken, n=100)[98], statistics.median(floors)
-    return [Result("match_1_node_10000_bids_p99", p99, floor, "ms", REQUEST_BAR_MS, p99 <= REQUEST_BAR_MS)]
+    return [Result("match_1_node_10000_bids_p99", p99, floor, "ms")]
 
 
 def _placed(asked: Problem) -> bool:
@@ -121,6 +119,6 @@ def _ensembles(seed: int) -> list[Result]:
     slowest, floor = max(statistics.median(each) for each in taken.values()), statistics.median(floors)
     gap = statistics.mean(gaps) if gaps else 1.0
     return [
-        Result("match_20_nodes_10000_bids", slowest, floor, "ms", BAR_MS, slowest <= BAR_MS),
+        Result("match_20_nodes_10000_bids", slowest, floor, "ms"),
         Result("match_cost_of_long_search", gap, 1.0, "times", GAP_BAR, gap <= GAP_BAR),
     ]

@@ -123,8 +123,8 @@ def _measure(site: BenchSite, folder: Path, address: str) -> list[Result]:
     first, usual = (statistics.median(firsts[name]) for name in ("ours", "floor"))
     grown = asyncio.run(_idle_mb(site, *_entered(site, SOCKETS)))
     return [
-        Result("open-download", ours, theirs, "MB/s", 0.5, ours >= 0.5 * theirs, "ratio"),
-        Result("open-first-byte", first, usual, "ms", usual + 5, first <= usual + 5),
+        Result.at_least(0.5, "open-download", ours, theirs, "MB/s"),
+        Result("open-first-byte", first, usual, "ms"),
         Result("open-idle", grown, 0, f"MB for {NOTEBOOKS} notebooks", 50, grown <= 50),
     ]
 

@@ -68,4 +68,4 @@ def run() -> list[Result]:
     finally:
         shutil.rmtree(home, ignore_errors=True)
     ours, floor = (statistics.median(pair[number] for pair in pairs) / 1e6 for number in (0, 1))
-    return [Result("output", ours, floor, "MB/s", BAR, ours / floor >= BAR, "ratio")]
+    return [Result.at_least(BAR, "output", ours, floor, "MB/s")]

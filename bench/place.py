@@ -16,8 +16,6 @@ from bench.bed import Site, sites
 from bench.result import Result
 
 ROUNDS = 10
-BAR_S = 1.5
-BEYOND_BAR_S = 0.8
 IMAGE = "dms.local/base:1"
 SLEEPER = {
     "type": "service",
@@ -70,14 +68,4 @@ def run() -> list[Result]:
     ours = statistics.median(pair[0] for pair in pairs)
     floor = statistics.median(pair[1] for pair in pairs)
     beyond = statistics.median(pair[0] - pair[1] for pair in pairs)
-    return [
-        Result(name="place", ours=ours, floor=floor, unit="s", bar=BAR_S, passed=ours < BAR_S),
-        Result(
-            name="place-beyond-starts",
-            ours=beyond,
-            floor=floor,
-            unit="s",
-            bar=BEYOND_BAR_S,
-            passed=beyond < BEYOND_BAR_S,
-        ),
-    ]
+    return [Result("place", ours, floor, "s"), Result("place-beyond-starts", beyond, floor, "s")]

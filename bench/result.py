@@ -8,15 +8,28 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """`ours` and `floor` in `unit`, and their ratio. `bar` is held against `ours`, or against `ratio`: `bar_on`."""
+    """`ours` and `floor` in `unit`, and their ratio. `bar` is held against `ours`, or against `ratio`: `bar_on`.
+
+    A time or a rate depends on the machine, so it has a bar on its ratio, or none.
+    """
 
     name: str
     ours: float
     floor: float
     unit: str
-    bar: float
-    passed: bool
+    bar: float | None = None
+    passed: bool = True
     bar_on: str = "ours"
+
+    @classmethod
+    def at_most(cls, times: float, name: str, ours: float, floor: float, unit: str) -> Result:
+        """Return a result that passes up to `times` its floor."""
+        return cls(name, ours, floor, unit, times, ours <= times * floor, "ratio")
+
+    @classmethod
+    def at_least(cls, times: float, name: str, ours: float, floor: float, unit: str) -> Result:
+        """Return a result that passes from `times` its floor."""
+        return cls(name, ours, floor, unit, times, ours >= times * floor, "ratio")
 
     @property
     def ratio(self) -> float:
@@ -31,7 +44,7 @@ class Result:
             "floor": round(self.floor, 4),
             "unit": self.unit,
             "ratio": self.ratio,
-            "bar": round(self.bar, 4),
-            "bar_on": self.bar_on,
+            "bar": None if self.bar is None else round(self.bar, 4),
+            "bar_on": None if self.bar is None else self.bar_on,
             "pass": self.passed,
         }

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -13,10 +14,11 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 class BenchSite:
-    """Started on entry, stopped on exit."""
+    """Started on entry, stopped on exit. `code` is the folder of another release, which runs with our packages."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, code: Path | None = None) -> None:
         self.home = home
+        self.code = code
 
     def cli(self, *args: str, stdin: str | None = None, timeout_s: float = 300) -> str:
         """Run `./dms ARGS` with `stdin` as its input and return what it printed.
@@ -25,9 +27,13 @@ class BenchSite:
         """
         environment = os.environ | {"DMS_HOME": str(self.home)}
         command = [str(ROOT / "dms"), *args]
+        if self.code is not None:
+            environment |= {"PYTHONPATH": str(self.code)}
+            command = [sys.executable, "-P", "-m", "dmsweb.cli", *args]
         try:
             return subprocess.run(
                 command,
+                cwd=self.code,  # Celery looks for modules in the current folder first
                 env=environment,
                 input=stdin,
                 check=True,
@@ -38,6 +44,10 @@ class BenchSite:
         except subprocess.CalledProcessError as error:
             error.add_note(error.stderr)
             raise
+
+    def onboard(self) -> None:
+        """Offer one core, and enough memory and disk for fifty small containers."""
+        self.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
 
     @property
     def url(self) -> str:

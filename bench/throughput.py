@@ -80,14 +80,7 @@ def run() -> list[Result]:
         keys, rate = _submitted(bed[0])
         running, took_s = _running(bed[0], keys)
     return [
-        Result(
-            name="throughput",
-            ours=rate,
-            floor=floor,
-            unit="deployments/s",
-            bar=PER_S * 0.95,
-            passed=rate >= PER_S * 0.95,
-        ),
+        Result("throughput", rate, floor, "deployments/s"),
         Result(
             name="throughput-running",
             ours=float(running),

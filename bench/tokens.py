@@ -24,7 +24,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.token.rules.chains import ChainCache, verify
 from capabilities.token.rules.tokens import Token, TokenList, issue, revoke
 
-COLD_BAR, WARM_BAR, REQUIRE_BAR_MS, REVOCATIONS_BAR_S = 0.65, 20_000.0, 1.0, 1.0
+COLD_BAR, WARM_BAR = 0.65, 2.0
 ROUNDS, BATCH = 15, 100
 STORED, SUBJECTS, ASKED = 10_000, 2_500, 2_000
 REVOKED = 1_000
@@ -78,8 +78,8 @@ def _chains(now_ns: int) -> list[Result]:
         floor.append(_rate(partial(_verify_bare, signed)))
     ours, known, bare = (statistics.median(found) for found in (cold, warm, floor))
     return [
-        Result("tokens-cold", ours, bare, "chains/s", COLD_BAR, ours >= COLD_BAR * bare, "ratio"),
-        Result("tokens-warm", known, bare, "chains/s", WARM_BAR, known >= WARM_BAR),
+        Result.at_least(COLD_BAR, "tokens-cold", ours, bare, "chains/s"),
+        Result.at_least(WARM_BAR, "tokens-warm", known, bare, "chains/s"),
     ]
 
 
@@ -143,7 +143,7 @@ def _require(now_ns: int) -> Result:
         return sorted(taken)[int(ASKED * 0.99)]
 
     ours, floor = p99(full, actors), p99(small, actors[:1])
-    return Result("tokens-require", ours, floor, "ms (p99)", REQUIRE_BAR_MS, ours < REQUIRE_BAR_MS)
+    return Result("tokens-require", ours, floor, "ms (p99)")
 
 
 def _revocations(now_ns: int) -> Result:
@@ -169,4 +169,4 @@ def _revocations(now_ns: int) -> Result:
         begun = time.perf_counter()
         anchors_add("dms", revoke=revocations)
         ours = time.perf_counter() - begun
-    return Result("tokens-revocations", ours, floor, "s", REVOCATIONS_BAR_S, ours < REVOCATIONS_BAR_S)
+    return Result("tokens-revocations", ours, floor, "s")

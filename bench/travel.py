@@ -51,7 +51,7 @@ def measured(site: BenchSite, folder: Path) -> list[Result]:
         floor = amount / min(floors)
         for what, seconds in (("upload", ups), ("results", backs)):
             ours = amount / min(seconds)
-            found.append(Result(f"{what}-{name}", ours, floor, unit, 0.5, ours >= 0.5 * floor, "ratio"))
+            found.append(Result.at_least(0.5, f"{what}-{name}", ours, floor, unit))
     return found
 
 

@@ -18,8 +18,6 @@ from pathlib import Path
 from bench.result import Result
 from bench.site import BenchSite
 
-P50_BAR_MS = 15.0
-RATE_BAR_PER_S = 200.0
 ALONE = 300
 SUSTAINED_S = 10.0
 THREADS = 8
@@ -54,9 +52,9 @@ def run() -> list[Result]:
             floor_ms, ours_ms, network_ms = _alone(echo), _alone(ask), _alone(over)
             floor_rate, ours_rate = _sustained(echo), _sustained(ask)
     return [
-        Result("unicast p50", ours_ms, floor_ms, "ms", P50_BAR_MS, ours_ms < P50_BAR_MS),
-        Result("unicast libp2p p50", network_ms, floor_ms, "ms", P50_BAR_MS, network_ms < P50_BAR_MS),
-        Result("unicast", ours_rate, floor_rate, "requests/s", RATE_BAR_PER_S, ours_rate >= RATE_BAR_PER_S),
+        Result("unicast p50", ours_ms, floor_ms, "ms"),
+        Result("unicast libp2p p50", network_ms, floor_ms, "ms"),
+        Result("unicast", ours_rate, floor_rate, "requests/s"),
     ]
 
 

@@ -18,7 +18,6 @@ from bench.result import Result
 from bench.site import ROOT, BenchSite
 
 ROUNDS = 3
-BAR_S = 6.0
 LOAD = "import os,django;os.environ['DJANGO_SETTINGS_MODULE']='dmsweb.settings';django.setup();import dmsweb.urls"
 
 
@@ -39,4 +38,4 @@ def run() -> list[Result]:
             subprocess.run([sys.executable, "-c", LOAD], cwd=ROOT, env=environment, check=True)
         floor = time.monotonic() - begun
     ours = statistics.median(starts)
-    return [Result("up", ours, floor, "s", BAR_S, ours < BAR_S)]
+    return [Result("up", ours, floor, "s")]

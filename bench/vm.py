@@ -24,7 +24,6 @@ from workers.executors.vm.image import REFERENCE
 from workers.probes.kvm import group_of_kvm
 
 ROUNDS = 10
-ADDED_BAR_S = 1.0
 MEMORY_BAR_MIB = 160.0
 MIB = 1 << 20
 RAM_BYTES = 480 * MIB
@@ -127,7 +126,7 @@ def moment(text: str) -> float:
 
 
 def run() -> list[Result]:
-    """Measure both in turn and return medians in seconds; the bar is the floor + 1 s."""
+    """Measure both in turn and return medians in seconds."""
     home = Path(tempfile.mkdtemp(prefix="dms-bench-"))
     folder = Path(tempfile.mkdtemp(prefix="dms-guest-"))
     try:
@@ -148,9 +147,8 @@ def run() -> list[Result]:
         shutil.rmtree(folder, ignore_errors=True)
     ours = statistics.median(pair[0] for pair in pairs)
     floor = statistics.median(pair[1] for pair in pairs)
-    bar = floor + ADDED_BAR_S
     return [
-        Result(name="vm", ours=ours, floor=floor, unit="s", bar=bar, passed=ours <= bar),
+        Result("vm", ours, floor, "s"),
         Result(
             name="vm memory",
             ours=memory_mib,

@@ -202,7 +202,8 @@ def test(session: Session, database: str, long: bool, arguments: tuple[str, ...]
 @verb("bench", help="Run all benchmarks, or those named, and compare the results with reference figures.")
 @click.argument("names", nargs=-1)
 @click.option("--seed", type=int, help="Seed of benchmarks with random events, such as chaos.")
-def bench(session: Session, names: tuple[str, ...], seed: int | None) -> None:
+@click.option("--release", help="Commit, tag or .tar.gz file with which the benchmark `release` compares.")
+def bench(session: Session, names: tuple[str, ...], seed: int | None, release: str | None) -> None:
     """Run the package `bench` in a separate process and show its results."""
     from dmsweb.launch.environment import ensure
 
@@ -213,6 +214,8 @@ def bench(session: Session, names: tuple[str, ...], seed: int | None) -> None:
     command = [sys.executable, "-m", "bench", *names, "--json"]
     if seed is not None:
         command += ["--seed", str(seed)]
+    if release:
+        command.append(f"--release={Path(release).absolute() if Path(release).is_file() else release}")
     done = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False)
     document: dict[str, Any] = json.loads(done.stdout or '{"results": []}')
 
@@ -235,12 +238,8 @@ def _checkout_only() -> None:
 
 
 def _cell(value: object) -> str:
-    return (
-        f"{value:.4g}"
-        if isinstance(value, float)
-        else "yes"
-        if value is True
-        else "no"
-        if value is False
-        else str(value)
-    )
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, float):
+        return f"{value:.4g}"
+    return "" if value is None else str(value)

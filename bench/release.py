@@ -1,0 +1,67 @@
+"""This checkout against an earlier release, in turns: one container, fifty deployments of one, and memory at rest.
+
+`--release` names it: a commit, a tag or a .tar.gz file. Both sites use the same packages and the same engine.
+"""
+
+from __future__ import annotations
+
+import os
+import statistics
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from bench import deploy_50, deploy_one, idle
+from bench.result import Result
+from bench.site import BenchSite
+from dmsweb.launch.assets import assets
+from dmsweb.testbed.release import unpack
+
+LAST_RELEASE = "5627d4a"
+TIME_BAR, MEMORY_BAR = 1.15, 1.5
+
+
+def run() -> list[Result]:
+    """Measure both in turns; the floor is the release."""
+    with tempfile.TemporaryDirectory(prefix="dms-bench-") as name:
+        folder = Path(name)
+        assets(lambda text: print(text, file=sys.stderr))
+        unpack(os.environ.get("DMS_BENCH_RELEASE", LAST_RELEASE), folder / "code")
+        # Its `up` installs its own browser libraries, and would write them through this link into ours.
+        (folder / "code" / "static" / "vendor").unlink()
+        sites = BenchSite(folder / "ours"), BenchSite(folder / "theirs", folder / "code")
+        with sites[0], sites[1]:
+            for site in sites:
+                site.onboard()
+                deploy_one.until_running(site)  # builds the image
+            one = _in_turns(sites, deploy_one.ROUNDS, deploy_one.until_running)
+            fifty = _in_turns(sites, deploy_50.ROUNDS, _fifty)
+        memory = _in_turns(sites, 1, _memory)
+    return [
+        Result.at_most(TIME_BAR, "release-one", *one, "s"),
+        Result.at_most(TIME_BAR, "release-fifty", *fifty, "s"),
+        Result.at_most(MEMORY_BAR, "release-memory", *memory, "MB"),
+    ]
+
+
+def _fifty(site: BenchSite) -> float:
+    return deploy_50.until_all_run(site, deploy_50.COUNT, 1)
+
+
+def _memory(site: BenchSite) -> float:
+    """Start the site alone: beside the other, its PSS would have only half of the libraries that both load."""
+    with site:
+        return idle.memory_at_rest_mb(site)
+
+
+def _in_turns(
+    sites: tuple[BenchSite, BenchSite], rounds: int, measure: Callable[[BenchSite], float]
+) -> tuple[float, float]:
+    """Return the median of each site. They begin alternately, because the second finds the engine still busy."""
+    taken: dict[BenchSite, list[float]] = {site: [] for site in sites}
+    for number in range(rounds):
+        for site in reversed(sites) if number % 2 else sites:
+            taken[site].append(measure(site))
+            print(f"{site.home.name}: {taken[site][-1]:.2f}", file=sys.stderr, flush=True)
+    return statistics.median(taken[sites[0]]), statistics.median(taken[sites[1]])
