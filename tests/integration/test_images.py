@@ -15,7 +15,6 @@ from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import volume_measured, volume_mounted
 from tests.integration.docker_registry import Registry, push, registry
-from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.image import cleaning
 
@@ -42,6 +41,12 @@ def node(db: None) -> Node:
     return made
 
 
+def served(node: Node, asked: Image) -> None:
+    """Do what the worker does for a pull: it looks at the images, and then runs the task that this sends."""
+    cleaning.turn(node)
+    cleaning.pull(node, cleaning.stock_of(node), asked)
+
+
 @pytest.fixture
 def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable[[str], Image]:
     """Return a function that makes an image and lets the node pull it in advance."""
@@ -50,7 +55,7 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
         reference = f"{store.host}/{name}:1"
         push(docker_client, reference, size=SIZE)
         asked = image_pull_ask(node, world.make_owner(), reference)
-        cleaning.pull(node, cleaning.stock_of(node), asked)
+        served(node, asked)
         return Image.objects.get(node=node, label=reference)
 
     return pull
@@ -117,8 +122,8 @@ def test_what_people_pull_or_name_by_hand_stays(
     docker_client.images.get(named.image_id).tag(f"{store.host}/mine", "1")
     docker_client.images.pull(again.label)  # the engine says that it is up to date
     asked = image_pull_ask(node, world.make_owner("bob"), hand)
-    cleaning.turn(node)
-    wait_for(lambda: not Image.objects.filter(pk=asked.pk).exists(), what="the pull")
+    served(node, asked)
+    assert not Image.objects.filter(pk=asked.pk).exists()
     assert cleaning.turn(node, lacking=1 << 60) == 0
     rows = Image.objects.filter(node=node, label__startswith=store.host)
     assert sorted(rows.values_list("names", "brought")) == sorted(
@@ -140,7 +145,7 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     volume = volume_mounted(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
     volume_measured(volume.pk, 2 << 20, timezone.now())
     asked = image_pull_ask(node, world.make_owner("bob"), reference)
-    cleaning.pull(node, cleaning.stock_of(node), asked)
+    served(node, asked)
     assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress
     assert "does not fit" in told and "volumes hold 2" in told and "image list" in told
