@@ -11,6 +11,7 @@ from celery.signals import celeryd_init
 from click import Option
 
 from capabilities.rules.numbers import NUMBERS
+from workers.runtime.schedule import BEAT_SCHEDULE
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
@@ -47,9 +48,12 @@ app.conf.update(
         "interval_start": 0,
         "interval_step": 0,
     },
+    beat_schedule=BEAT_SCHEDULE,
+    beat_scheduler="workers.runtime.beat:Scheduler",
     imports=[
         "workers.tasks",
         "workers.runtime.bootsteps",
+        "workers.runtime.periodic",
         "workers.runtime.tracing",
         "dmsweb.accounts.tasks",
     ],
@@ -58,7 +62,6 @@ app.conf.update(
 app.steps["worker"].update(
     {
         "workers.runtime.bootsteps:NodeWorker",
-        "workers.runtime.bootsteps:Periodic",
         "workers.p2p.bootstep:Network",
     }
 )

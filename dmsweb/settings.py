@@ -378,6 +378,7 @@ LOGGING = {
         # Sweeps run every few seconds, and a line for each task would hide all others.
         "celery.worker.strategy": {"level": "WARNING"},
         "celery.app.trace": {"level": "WARNING"},
+        "celery.worker.request": {"level": "WARNING"},
         "celery.beat": {"level": "WARNING"},
     },
 }

@@ -45,6 +45,7 @@ from node.models import (
 from node.pages.panel import in_panel
 from node.pages.requests import done_told, invoke
 from node.pages.rules.states import state_of
+from node.periodic import admin as periodic  # noqa: F401 - registers its page
 
 DELETE_VOLUME = "/dms/node/volume/delete"
 

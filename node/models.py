@@ -18,6 +18,7 @@ from node.peers.models import Outgoing as Outgoing
 from node.peers.models import Peer as Peer
 from node.peers.models import PeerEvent as PeerEvent
 from node.peers.models import ShownToken as ShownToken
+from node.periodic.models import PeriodicTask as PeriodicTask
 from node.volume.models import Volume as Volume
 
 # Fields that a list does not need when it only names a node.

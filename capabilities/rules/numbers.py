@@ -450,6 +450,9 @@ class Numbers(BidNumbers):
     process_log_max_bytes: int = 16 * (1 << 20)
     redis_max_memory_bytes: int = 256 * (1 << 20)
     worker_threads: int = 160  # Celery starts them on demand; `workers.runtime.pool` divides them
+    beat_look_s: float = 2.0  # between two looks of beat at its lease, the nodes and the queues
+    beat_lease_s: float = 6.0
+    periodic_noted_s: float = 15.0  # how often the last run of a periodic task is written
 
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0

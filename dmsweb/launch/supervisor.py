@@ -176,14 +176,14 @@ class Supervisor:
         web = recipes.web_recipe(self.home, environment, self._listener, node_id)
         worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
         if not self._network():
-            return [web, worker("worker", "--without-libp2p")]
+            return [web, worker("worker", "--beat", "--without-libp2p")]
         network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
         if result["knows_sites"] or hosting.at_once(self.bind):
             self.home.network_needed.touch()
-            return [web, worker("worker", f"--exclude-queues={recipes.NETWORK}"), network]
+            return [web, worker("worker", "--beat", f"--exclude-queues={recipes.NETWORK}"), network]
         self._network_later = network
         self.home.network_later.touch()
-        return [web, worker("worker", "--without-libp2p")]
+        return [web, worker("worker", "--beat", "--without-libp2p")]
 
     def _network(self) -> bool:
         """Say whether this site runs a network worker; report the reason if its packages are missing."""

@@ -1,84 +1,27 @@
-"""Bootsteps of the Celery worker: the work of the home's node, periodic tasks and wake-ups.
-
-All periodic tasks run once at the start, because a restarted worker needs a sweep. The worker runs them directly: a
-message to itself would cost more than most tasks, and needs the broker. Celery's beat is not used, because it takes a
-third of an idle worker's time for calendar schedules that nothing here needs.
-"""
+"""The bootstep with which a Celery worker does the work of its home's node."""
 
 from __future__ import annotations
 
-import heapq
 import logging
 import os
 import signal
 import threading
-import time
 from pathlib import Path
 from typing import Any
 
-from celery import Celery, bootsteps
-from celery.signals import celeryd_after_setup, worker_ready, worker_shutting_down
+from celery import bootsteps
+from celery.signals import worker_ready, worker_shutting_down
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 
 from node.logger import services as logger_settings
 from node.models import Node
-from node.wake import send
 from workers.runtime import lifecycle
 from workers.runtime.home_lock import HomeLock
+from workers.runtime.periodic import sweeps_send
 from workers.runtime.queues import OF_THE_NODE, consumed
 
 logger = logging.getLogger(__name__)
-# Between two tasks. Those with the same interval would otherwise always run at once, each in a thread that first opens
-# a connection to the database, which costs more than most of these tasks.
-APART_S = 0.03
-READY = threading.Event()
-
-
-@worker_ready.connect
-def ready(**_: Any) -> None:
-    """Let the periodic tasks begin.
-
-    They must wait for the first heartbeat, because the site may have redeployed the work of a lost worker node.
-    """
-    READY.set()
-
-
-class Periodic(bootsteps.StartStopStep):
-    """Runs the tasks of the application's schedule. One thread keeps the time, and others run the tasks."""
-
-    requires = ("celery.worker.components:Pool", "celery.worker.components:Beat")
-
-    def __init__(self, worker: Any, **options: Any) -> None:
-        super().__init__(worker, **options)
-        self._stop = threading.Event()
-
-    def start(self, worker: Any) -> None:
-        threading.Thread(target=self._run, args=(worker.app,), name="periodic", daemon=True).start()
-
-    def stop(self, worker: Any) -> None:
-        """Ask the thread to end. It is a daemon, so the worker's stop does not wait for it."""
-        self._stop.set()
-
-    def _run(self, app: Celery) -> None:
-        READY.wait()
-        entries = app.conf.beat_schedule
-        begun = time.monotonic()
-        due = [(begun + place * APART_S, name) for place, name in enumerate(entries)]
-        while due and not self._stop.wait(due[0][0] - time.monotonic()):
-            at, name = due[0]
-            if (queue := entries[name]["options"]["queue"]) in consumed(app):
-                send(entries[name]["task"], queue=queue)
-            # A machine that was suspended does not catch up on missed runs.
-            heapq.heapreplace(due, (max(at, time.monotonic() - 1.0) + entries[name]["schedule"], name))
-
-
-@celeryd_after_setup.connect
-def own_tasks(instance: Any, **_: Any) -> None:
-    """Give the worker its schedule and its wake-ups."""
-    from workers.runtime.schedule import BEAT_SCHEDULE
-
-    instance.app.conf.beat_schedule = BEAT_SCHEDULE
 
 
 class NodeWorker(bootsteps.StartStopStep):
@@ -147,6 +90,7 @@ class NodeWorker(bootsteps.StartStopStep):
         # The first is for the next connection to the broker, the second for the present one.
         worker.app.amqp.queues.select_add(self._queue)
         worker.consumer.call_soon(worker.consumer.add_task_queue, self._queue.name)
+        sweeps_send([self._queue.name])
 
 
 @worker_ready.connect

@@ -1,23 +1,44 @@
-"""The schedule of periodic tasks: how often each runs, and in which worker. Every task is safe to run twice."""
+"""Beat's schedule: how often each periodic task runs, and on which queue. Every task is safe to run twice."""
 
 from __future__ import annotations
 
-import os
-from typing import Any
+from typing import Final, TypedDict
+from uuid import UUID
 
 from capabilities.rules.numbers import NUMBERS
-from node.workers.rules import on_worker_node
+
+# Beat sends an entry with this queue once to each living node.
+EACH_NODE: Final = "executor.*"
 
 
-def every(task: str, seconds: float, queue: str) -> dict[str, Any]:
-    """Return an entry that runs `task` every `seconds`, in the worker that serves `queue`."""
-    return {"task": task, "schedule": seconds, "options": {"queue": queue}}
+class Entry(TypedDict):
+    """An entry of Celery's `beat_schedule`."""
+
+    task: str
+    schedule: float
+    options: dict[str, str | float]
 
 
-# The worker of each node sweeps only its own node, and that of the host node also runs the tasks of the site.
-HERE = f"executor.{os.environ.get('DMS_NODE_ID', '')}"
+def every(task: str, seconds: float, queue: str) -> Entry:
+    """Return an entry that sends `task` to `queue` every `seconds`. A message expires when the next one is due."""
+    return {"task": task, "schedule": seconds, "options": {"queue": queue, "expires": seconds}}
 
-OF_THE_SITE: dict[str, dict[str, Any]] = {
+
+def node_queue(node_id: UUID) -> str:
+    """Return the queue of a node."""
+    return f"executor.{node_id}"
+
+
+def node_of(queue: str) -> UUID | None:
+    """Return the node whose queue this is; None for any other queue."""
+    try:
+        return UUID(queue.removeprefix("executor."))
+    except ValueError:
+        return None
+
+
+# These need the host node's key, or must run only once for all nodes.
+OF_THE_SITE: dict[str, Entry] = {
     "nodes": every("workers.tasks.monitor.nodes", NUMBERS.node_look_s, "monitor"),
     "expire-commitments": every(
         "workers.tasks.monitor.expire_commitments", NUMBERS.commit_sweep_s, "monitor"
@@ -37,19 +58,18 @@ OF_THE_SITE: dict[str, dict[str, Any]] = {
     "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
-OF_THE_NODE: dict[str, dict[str, Any]] = {
-    "sample": every("workers.tasks.monitor.sample", NUMBERS.usage_sample_s, HERE),
-    "sweep": every("workers.tasks.execute.sweep", NUMBERS.sweep_pending_s, HERE),
-    "compare": every("workers.tasks.execute.compare", NUMBERS.sweep_idle_s, HERE),
-    "disks": every("workers.tasks.execute.disks", NUMBERS.disk_check_s, HERE),
-    "images": every("workers.tasks.images.look", NUMBERS.image_look_s, HERE),
-    "stats": every("workers.tasks.stats.sample", NUMBERS.allocation_sample_s, HERE),
-    "idle-gpus": every("workers.tasks.stats.idle", NUMBERS.gpu_idle_look_s, HERE),
-    "foreign": every("workers.tasks.stats.foreign", NUMBERS.foreign_check_s, HERE),
-    "terminals": every("workers.tasks.execute.terminals", NUMBERS.exec_lost_s, HERE),
-    "benchmark": every("workers.tasks.benchmark.sweep", NUMBERS.benchmark_sweep_s, HERE),
-    "kept-logs": every("workers.tasks.removal.kept", NUMBERS.log_sweep_s, HERE),
-    "executors": every("workers.tasks.execute.look", NUMBERS.executors_check_s, HERE),
+OF_THE_NODE: dict[str, Entry] = {
+    "sample": every("workers.tasks.monitor.sample", NUMBERS.usage_sample_s, EACH_NODE),
+    "sweep": every("workers.tasks.execute.sweep", NUMBERS.sweep_pending_s, EACH_NODE),
+    "compare": every("workers.tasks.execute.compare", NUMBERS.sweep_idle_s, EACH_NODE),
+    "disks": every("workers.tasks.execute.disks", NUMBERS.disk_check_s, EACH_NODE),
+    "images": every("workers.tasks.images.look", NUMBERS.image_look_s, EACH_NODE),
+    "stats": every("workers.tasks.stats.sample", NUMBERS.allocation_sample_s, EACH_NODE),
+    "idle-gpus": every("workers.tasks.stats.idle", NUMBERS.gpu_idle_look_s, EACH_NODE),
+    "foreign": every("workers.tasks.stats.foreign", NUMBERS.foreign_check_s, EACH_NODE),
+    "terminals": every("workers.tasks.execute.terminals", NUMBERS.exec_lost_s, EACH_NODE),
+    "benchmark": every("workers.tasks.benchmark.sweep", NUMBERS.benchmark_sweep_s, EACH_NODE),
+    "kept-logs": every("workers.tasks.removal.kept", NUMBERS.log_sweep_s, EACH_NODE),
+    "executors": every("workers.tasks.execute.look", NUMBERS.executors_check_s, EACH_NODE),
 }
-# The tasks of the site need the host node's key, and must run only once for all nodes.
-BEAT_SCHEDULE = OF_THE_NODE if on_worker_node() else OF_THE_SITE | OF_THE_NODE
+BEAT_SCHEDULE: Final = OF_THE_SITE | OF_THE_NODE

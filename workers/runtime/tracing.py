@@ -29,7 +29,7 @@ def keep_logging(loglevel: int, logfile: str | None, **_: Any) -> None:
     command = click.get_current_context(silent=True)
     if command is not None and command.get_parameter_source("loglevel") is not ParameterSource.DEFAULT:
         root.setLevel(loglevel)
-        for name in ("celery.worker.strategy", "celery.app.trace", "celery.beat"):
+        for name in ("celery.worker.strategy", "celery.worker.request", "celery.app.trace", "celery.beat"):
             logging.getLogger(name).setLevel(logging.NOTSET)
     if logfile:
         terminal, file = root.handlers[0], WatchedFileHandler(logfile)

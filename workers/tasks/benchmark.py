@@ -7,7 +7,7 @@ from django.utils import timezone
 
 from node.capability import benchmark
 from node.selectors import local_node
-from workers.tasks.execute import alone
+from workers.runtime.alone import alone
 
 
 @shared_task(name=benchmark.MEASURE)

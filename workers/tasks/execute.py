@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-import threading
-from collections.abc import Callable
 from contextlib import suppress
 
 from celery import shared_task
@@ -24,25 +21,11 @@ from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
 from workers.files.cleaning import clean_if_due
+from workers.runtime.alone import alone
 from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Part, holder_in, send_once
 from workers.volume.services import SIZES
 
 NETWORKS = Part("networks", 8)
-
-
-def alone(work: Callable[[], None]) -> Callable[[], None]:
-    """Skip a run while the previous one has not ended, so that a slow engine does not occupy every thread."""
-    busy = threading.Lock()
-
-    @functools.wraps(work)
-    def turn() -> None:
-        if busy.acquire(blocking=False):
-            try:
-                work()
-            finally:
-                busy.release()
-
-    return turn
 
 
 @shared_task

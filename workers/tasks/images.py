@@ -10,8 +10,8 @@ from node.selectors import local_node
 from node.workers.rules import on_worker_node
 from workers.allocation import reconciliation
 from workers.image import cleaning, named
+from workers.runtime.alone import alone
 from workers.runtime.pool import Part, holder_in, send_once
-from workers.tasks.execute import alone
 
 PULLS = Part("images", 4)
 

@@ -11,7 +11,7 @@ from node.capability.services import observed_set
 from node.peers.services import host
 from node.selectors import local_node
 from workers.probes.geoip import VARIABLE, database, place_of
-from workers.tasks.execute import alone
+from workers.runtime.alone import alone
 
 
 @shared_task(name="workers.tasks.locating.locate")

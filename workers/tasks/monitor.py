@@ -19,12 +19,13 @@ from node.actors.nonces import purge
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
 from workers.allocation.reconciliation import guarded
-from workers.tasks.execute import alone
+from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)
 
 
 @shared_task(name="workers.tasks.monitor.sample")
+@alone
 def sample() -> None:
     """Measure the hardware of this worker's machine, and its use."""
     try:
@@ -36,6 +37,7 @@ def sample() -> None:
 
 
 @shared_task(name="workers.tasks.monitor.expire_commitments")
+@alone
 def expire_commitments() -> None:
     """Release the commits that have expired."""
     gone = ledger.expire(timezone.now())
@@ -79,6 +81,7 @@ def retention() -> None:
 
 
 @shared_task(name="workers.tasks.monitor.purge_nonces")
+@alone
 def purge_nonces() -> None:
     """Delete the nonces of expired envelopes."""
     purge(time.time_ns())

@@ -14,8 +14,8 @@ from node.models import Peer
 from node.peers.services import hello, network, outgoing, revocations
 from node.peers.services.host import host_up
 from node.wake import NETWORK
+from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, send_once
-from workers.tasks.execute import alone
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ def _for_each(peers: Iterable[Peer], task: str) -> None:
 
 
 @shared_task(name=hello.GREET)
+@alone
 def greet() -> None:
     """Say hello to every known site."""
     _for_each(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
@@ -79,6 +80,7 @@ def greet_others(pk: int, since_s: float) -> None:
 
 
 @shared_task(name=outgoing.DELIVER)
+@alone
 def deliver() -> None:
     """Send the messages that wait for other sites."""
     _for_each(outgoing.due(timezone.now()), deliver_to.name)

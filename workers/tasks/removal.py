@@ -8,7 +8,7 @@ from django.utils import timezone
 from deployments.services.removal import take_away as rows_take_away
 from node.workers.rules import on_worker_node
 from workers.log.retention import folder_remove, sweep
-from workers.tasks.execute import alone
+from workers.runtime.alone import alone
 
 
 @shared_task

@@ -29,6 +29,7 @@ from node.wake import NETWORK
 from workers.allocation.reconciliation import guarded
 from workers.remote.bids import bids_ask
 from workers.remote.volumes import deleted_there, to_delete
+from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Part, holder_in, send_once
 
 logger = logging.getLogger(__name__)
@@ -150,6 +151,7 @@ def _told(job: Job, document: dict[str, object]) -> dict[str, object]:
 
 
 @shared_task(name="workers.tasks.sites.sweep")
+@alone
 def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to shares, and due reports of jobs."""
     now = timezone.now()

@@ -10,7 +10,7 @@ from node.selectors import local_node
 from workers.allocation.reconciliation import end_idle
 from workers.allocation.samples import Sampler
 from workers.executors.services import ExternalContainerWatch
-from workers.tasks.execute import alone
+from workers.runtime.alone import alone
 
 
 @cache

@@ -15,8 +15,8 @@ from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
+from workers.runtime.alone import alone
 from workers.runtime.pool import Part, send_once
-from workers.tasks.execute import alone
 
 KEEPING = Part("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Part("results from elsewhere", NUMBERS.remote_logs_at_once)
@@ -44,6 +44,7 @@ def keep_results(allocation_id: str) -> None:
 
 
 @shared_task(name="workers.tasks.streams.logs")
+@alone
 def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
     now = timezone.now()

@@ -16,6 +16,7 @@ from node.peers.selectors.agreements import allowed_at, may_ask
 from node.volume.people import COMPARE, PEOPLE_SINCE
 from node.wake import NETWORK
 from workers.remote.volumes import compare_with, deleted_there, to_delete
+from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Part, holder_in, send_once
 from workers.tasks.peers import with_site
 from workers.volume.services import MEASURE, REMOVE, SIZES, volume_remove
@@ -48,6 +49,7 @@ def compare(did: str) -> None:
 
 
 @shared_task(name="workers.tasks.volumes.known")
+@alone
 def known() -> None:
     """Compare the volumes with the sites that are known to have some, or that run something."""
     running = Share.objects.filter(state=Share.State.ALLOCATED).values("site")
@@ -55,6 +57,7 @@ def known() -> None:
 
 
 @shared_task(name="workers.tasks.volumes.search")
+@alone
 def search() -> None:
     """Ask the other sites that have ever bid: this one may have been restored from a backup, or upgraded."""
     sites = Peer.objects.filter(did__in=Node.known.values("site"))

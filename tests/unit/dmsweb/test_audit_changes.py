@@ -37,6 +37,7 @@ NOT_RECORDED = {
         "nodeevent",
         "outgoing",
         "peerevent",
+        "periodictask",
         "showntoken",
         "portreservation",
         "reservation",

@@ -106,24 +106,23 @@ def test_what_nobody_has_measured_is_said(two: tuple[Node, Node]) -> None:
 LOOK = """
 from dmsweb.celery import app
 from workers.runtime.queues import consumed, offer
-from workers.runtime.schedule import BEAT_SCHEDULE
 offer(app, "n", ())
-print(",".join(consumed(app)), ",".join(sorted({entry["options"]["queue"] for entry in BEAT_SCHEDULE.values()})))
+print(",".join(consumed(app)))
 """
 
 
 @pytest.mark.parametrize(
-    ("host", "served", "woken"),
+    ("host", "served"),
     [
-        ("", "orchestrator,network,monitor,executor.n", "executor.n,monitor,network"),
-        ("did:key:zhost", "executor.n", "executor.n"),
+        ("", "orchestrator,network,monitor,executor.n"),
+        ("did:key:zhost", "executor.n"),
     ],
 )
-def test_a_further_machine_does_nothing_of_the_site(host: str, served: str, woken: str) -> None:
+def test_a_further_machine_does_nothing_of_the_site(host: str, served: str) -> None:
     import os
 
     environment = {**os.environ, HOST_VARIABLE: host, "DMS_NODE_ID": "n"}
     done = subprocess.run(
         [sys.executable, "-c", LOOK], env=environment, capture_output=True, text=True, check=True
     )
-    assert done.stdout.split() == [served, woken]
+    assert done.stdout.split() == [served]

@@ -12,6 +12,7 @@ from node.machine.services.ledger import LedgerItem, commit
 from node.models import Node, Reservation, SeenNonce, UsageSample
 from node.outside import OUTSIDE
 from tests.unit.node.machines import GIB, StillProbe, make_node
+from workers.runtime.alone import alone
 from workers.runtime.schedule import BEAT_SCHEDULE
 from workers.tasks import monitor
 
@@ -27,6 +28,13 @@ def test_every_entry_of_the_schedule_is_a_task_on_a_queue() -> None:
         assert entry["task"] in current_app.tasks, name
         assert entry["options"]["queue"], name
         assert entry["schedule"] > 0, name
+
+
+def test_no_periodic_task_runs_twice_at_once() -> None:
+    current_app.loader.import_default_modules()
+    guard = alone(print).__code__
+    tasks = [current_app.tasks[entry["task"]] for entry in BEAT_SCHEDULE.values()]
+    assert [task.name for task in tasks if task.run.__code__ is not guard] == []
 
 
 @pytest.mark.django_db

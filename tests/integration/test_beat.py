@@ -1,0 +1,210 @@
+"""Beat's scheduler with a real Redis: its lease, the nodes that it follows, and the queues that it fills."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from celery import Celery
+from celery.schedules import crontab
+from django.db import OperationalError, connection
+from django.utils import timezone
+from redis import Redis
+
+from capabilities.rules.numbers import NUMBERS
+from node.models import Node, PeriodicTask
+from node.periodic.lease import KEY, living_beat
+from tests.support.services import redis_server
+from tests.unit.node.machines import make_node
+from workers.runtime import beat
+from workers.runtime.schedule import EACH_NODE, every, node_queue
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+
+@dataclass
+class Rig:
+    """An application with a small schedule, and a clock that the test moves."""
+
+    app: Celery
+    redis: Redis
+    now: float = 1_000.0
+
+    def beat(self) -> beat.Scheduler:
+        return beat.Scheduler(app=self.app)
+
+    def run(self, seconds: float, *beats: beat.Scheduler, read: bool = True) -> Counter[tuple[str, str]]:
+        """Let the beats tick for so long. Count by queue and task what a worker gets, if one `read`s."""
+        got: Counter[tuple[str, str]] = Counter()
+        until = self.now + seconds
+        while self.now < until:
+            self.now += max(0.01, min(one.tick() for one in beats))
+            for queue in self.queues() if read else ():
+                got.update((queue, one["task"]) for one in self.take(queue))
+        return got
+
+    def queues(self) -> list[str]:
+        return [key.decode() for key in self.redis.scan_iter(_type="list")]
+
+    def take(self, queue: str) -> list[dict[str, Any]]:
+        return [json.loads(one)["headers"] for one in self.redis.rpop(queue, 10_000) or ()]
+
+
+@pytest.fixture
+def unserved(tmp_path: Path, settings: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Rig]:
+    settings.REDIS_URL = f"unix://{tmp_path}/redis.sock"
+    with Celery(broker=f"redis+socket://{tmp_path}/redis.sock", set_as_current=False) as app:
+        app.conf.beat_schedule = {
+            "site": every("site", 5, "monitor"),
+            "hourly": every("hourly", 3_600, "monitor"),
+            "node": every("node", 5, EACH_NODE),
+        }
+        rig = Rig(app, Redis.from_url(settings.REDIS_URL))
+        monkeypatch.setattr(beat, "time", SimpleNamespace(monotonic=lambda: rig.now))
+        with closing(rig.redis):
+            yield rig
+
+
+@pytest.fixture
+def rig(unserved: Rig, tmp_path: Path) -> Iterator[Rig]:
+    with redis_server(tmp_path):
+        yield unserved
+
+
+def living(name: str, *, ahead_s: float = 0.0) -> Node:
+    node = make_node(name)
+    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() + timedelta(seconds=ahead_s))
+    return node
+
+
+def shown() -> set[tuple[str, str | None]]:
+    return set(PeriodicTask.objects.values_list("name", "node__name"))
+
+
+def test_the_site_and_each_living_node_get_their_tasks_once_an_interval(rig: Rig) -> None:
+    host, other, _never_seen = living("host"), living("other"), make_node("new")
+    assert rig.run(22, rig.beat()) == {
+        ("monitor", "site"): 4,
+        (node_queue(host.pk), "node"): 4,
+        (node_queue(other.pk), "node"): 4,
+    }
+    assert shown() == {("site", None), ("hourly", None), ("node", "host"), ("node", "other")}
+
+
+@pytest.mark.parametrize("away", ["lost_at", "left_at"])
+def test_a_node_that_joins_goes_and_comes_back_is_followed(rig: Rig, away: str) -> None:
+    living("host")
+    one = rig.beat()
+    rig.run(3, one)
+    node = living("other")
+    its = (node_queue(node.pk), "node")
+    assert rig.run(10, one)[its] == 1
+    Node.objects.filter(pk=node.pk).update(**{away: timezone.now()})
+    rig.run(3, one)
+    assert rig.run(10, one)[its] == 0
+    assert ("node", "other") not in shown()
+    Node.objects.filter(pk=node.pk).update(**{away: None})
+    assert rig.run(10, one)[its] == 1
+    assert ("node", "other") in shown()
+
+
+def test_a_second_beat_stands_by_and_takes_over_when_the_first_stops(rig: Rig) -> None:
+    assert living_beat() == ""
+    first, second = rig.beat(), rig.beat()
+    assert rig.run(22, first, second) == {("monitor", "site"): 4}
+    second.close()
+    assert living_beat().startswith("process ")
+    first.close()
+    assert living_beat() == ""
+    assert rig.run(9, second) == {("monitor", "site"): 1}
+
+
+def test_a_beat_whose_lease_has_run_out_leaves_the_work_to_its_successor(rig: Rig) -> None:
+    first, second = rig.beat(), rig.beat()
+    rig.run(3, first)
+    assert 0 < rig.redis.pttl(KEY) <= 1_000 * NUMBERS.beat_lease_s
+    rig.redis.delete(KEY)
+    rig.now += NUMBERS.beat_lease_s
+    second.tick()
+    assert rig.run(12, first) == {}
+    first.close()
+    assert living_beat()
+
+
+def test_a_queue_that_nobody_reads_stops_growing(rig: Rig) -> None:
+    one = rig.beat()
+    rig.run(4_000, one, read=False)
+    assert len(rig.take("monitor")) <= beat.FEW + 1
+    # What became due meanwhile is sent once.
+    assert rig.run(4, one) == {("monitor", "site"): 1, ("monitor", "hourly"): 1}
+
+
+def test_a_message_expires_after_its_interval_on_the_clock_of_its_node(rig: Rig) -> None:
+    host, fast = living("host"), living("fast", ahead_s=600)
+    one = rig.beat()
+    before = timezone.now()
+    rig.run(6, one, read=False)
+    took_s = (timezone.now() - before).total_seconds()
+
+    def lifetime_s(queue: str) -> float:
+        (message,) = rig.take(queue)
+        return (datetime.fromisoformat(message["expires"]) - before).total_seconds()
+
+    assert 5 <= lifetime_s("monitor") <= 5 + took_s
+    assert 5 <= lifetime_s(node_queue(host.pk)) <= 5 + took_s
+    assert 605 <= lifetime_s(node_queue(fast.pk)) <= 605 + NUMBERS.node_beat_s + took_s
+
+
+def test_a_new_beat_goes_on_from_the_last_runs(rig: Rig) -> None:
+    with closing(rig.beat()) as first:
+        first.tick()
+    PeriodicTask.objects.filter(name="hourly").update(last_run_at=timezone.now() - timedelta(minutes=59))
+    second = rig.beat()
+    assert rig.run(30, second)["monitor", "hourly"] == 0
+    assert rig.run(60, second)["monitor", "hourly"] == 1
+
+
+def test_the_rows_follow_the_schedule_of_a_new_version(rig: Rig) -> None:
+    with closing(rig.beat()) as old:
+        old.tick()
+    rig.app.conf.beat_schedule = {
+        "site": every("renamed", 7, "monitor"),
+        "nightly": {"task": "nightly", "schedule": crontab(minute=0, hour=3)},
+    }
+    rig.beat().tick()
+    assert set(PeriodicTask.objects.values_list("name", "task", "interval_s")) == {
+        ("site", "renamed", 7),
+        ("nightly", "nightly", None),
+    }
+
+
+def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> None:
+    one = unserved.beat()
+    for _ in range(2):
+        unserved.run(60, one, read=False)
+        assert living_beat() == ""
+        with redis_server(tmp_path):
+            assert unserved.run(9, one)["monitor", "site"] in (1, 2)
+    one.close()
+
+
+@pytest.mark.parametrize(("failing", "sent"), [(("SELECT", "INSERT"), 0), (("INSERT",), 2)])
+def test_beat_outlasts_a_database_that_is_away_or_full(rig: Rig, failing: tuple[str, ...], sent: int) -> None:
+    def fail(execute: Any, statement: str, *rest: Any) -> Any:
+        if statement.startswith(failing):
+            raise OperationalError("no")
+        return execute(statement, *rest)
+
+    one = rig.beat()
+    with connection.execute_wrapper(fail):
+        assert rig.run(12, one)["monitor", "site"] == sent
+    assert rig.run(9, one)["monitor", "site"] >= 1
+    assert ("site", None) in shown()

@@ -1,0 +1,74 @@
+"""A task that is `alone` runs once at a time in all workers of a home."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+
+import pytest
+from celery import Celery
+
+from workers.runtime.alone import alone
+
+HOLD = """
+from workers.runtime.alone import alone
+def work():
+    print("inside", flush=True)
+    input()
+work.__module__ = "shared"
+alone(work)()
+"""
+
+
+def test_another_process_keeps_a_task_from_running_until_it_is_killed() -> None:
+    runs = []
+
+    def work() -> None:
+        runs.append(1)
+
+    work.__module__ = "shared"
+    command = [sys.executable, "-c", f"import dmsweb.celery\n{HOLD}"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as other:
+        try:
+            assert other.stdout.readline() == "inside\n"
+            alone(work)()
+            assert runs == []
+        finally:
+            other.kill()
+    alone(work)()
+    assert runs == [1]
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize(("from_beat", "expected"), [(False, 2), (True, 1)])
+def test_only_a_wake_up_that_is_turned_away_repeats_the_run(from_beat: bool, expected: int) -> None:
+    runs = []
+    begun, free = threading.Event(), threading.Event()
+
+    @alone
+    def work() -> None:
+        runs.append(1)
+        begun.set()
+        free.wait(30)
+
+    task = Celery(set_as_current=False).task(work, shared=False)
+    first = threading.Thread(target=work)
+    first.start()
+    assert begun.wait(30)
+    for _ in range(3):
+        task.apply(headers={"celery_beat_task": from_beat})
+    assert runs == [1]
+    free.set()
+    first.join()
+    assert len(runs) == expected
+
+
+def test_a_run_that_fails_blocks_no_other() -> None:
+    @alone
+    def work() -> None:
+        raise LookupError
+
+    for _ in range(2):
+        with pytest.raises(LookupError):
+            work()

@@ -1,0 +1,181 @@
+"""The scheduler of Celery's beat: under a lease, it sends the site's periodic tasks and those of each living node.
+
+django-celery-beat is not used. With this schedule its scheduler made 28 queries a second and took twice the processor
+time of Celery's own, every process took 7 MB more, and its admin lets people run any task.
+"""
+
+from __future__ import annotations
+
+import gc
+import logging
+import math
+import os
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+from uuid import UUID
+
+from celery import beat
+from celery.signals import beat_embedded_init
+from django.db import Error as DatabaseFault
+from django.db import close_old_connections, connections
+from django.utils import timezone
+from redis import RedisError
+
+from capabilities.rules.numbers import NUMBERS
+from node.models import Node
+from node.periodic.lease import Lease, broker
+from workers.runtime.periodic import apart_s, entries_for, interval_of, last_runs, queue_of, rows_keep
+from workers.runtime.schedule import node_queue
+
+logger = logging.getLogger(__name__)
+# A queue with fewer messages is not backed up: they may have arrived a moment ago.
+FEW: Final = 10
+
+
+class Scheduler(beat.Scheduler):
+    """Sends `beat_schedule`. Every `beat_look_s` it renews its lease, and looks at the nodes and the queues.
+
+    It counts on the monotonic clock, so that a clock which is set back stops no sweep. It catches up on nothing.
+    """
+
+    # The process id of the worker that runs this beat (`worker --beat`).
+    worker = 0
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        self._broker = broker()
+        self._lease = Lease(self._broker)
+        self._state = ""
+        self._look_at = self._leased_until = 0.0
+        self._due: dict[str, float] = {}
+        # By queue: how far the clock of its node may be ahead, and how many messages waited at the last look.
+        self._ahead_s: dict[str, float] = {}
+        self._waiting: dict[str, int] = {}
+        self._unread: set[str] = set()
+        self._nodes: list[UUID] | None = None
+        self._shown = False
+        super().__init__(*args, **options)
+
+    def setup_schedule(self) -> None:
+        """Do nothing: the schedule depends on the nodes, and the first look reads them."""
+
+    def tick(self, *_: Any, **__: Any) -> float:
+        """Send what is due, and return the seconds until the next tick."""
+        if self.worker not in (0, os.getppid()):
+            raise SystemExit  # the worker was killed
+        now = time.monotonic()
+        if now >= self._look_at:
+            self._look_at = now + NUMBERS.beat_look_s
+            self._leased_until = now + NUMBERS.beat_lease_s if self._look(now) else 0.0
+        next_at = self._look_at
+        for name, due in self._due.items():
+            if queue_of(self.schedule[name]) in self._unread:
+                continue
+            if due <= now and time.monotonic() < self._leased_until:
+                due = self._due[name] = now + _pause_s(self._send(self.schedule[name]))
+            if due > now:
+                next_at = min(next_at, due)
+        return min(self.max_interval or math.inf, max(0.0, next_at - time.monotonic()))
+
+    def close(self) -> None:
+        """Give up the lease."""
+        if self._leased_until:
+            self._leased_until = 0.0
+            self._lease.leave()
+        super().close()
+
+    def _look(self, now: float) -> bool:
+        """Return whether this beat may send."""
+        try:
+            if not self._lease.take():
+                self._nodes, self._due = None, {}
+                self._say("stands by: another one has the lease")
+                return False
+            close_old_connections()
+            self._follow_nodes(now)
+            self._follow_queues()
+        except (RedisError, DatabaseFault) as fault:
+            away = "the broker" if isinstance(fault, RedisError) else "the database"
+            self._say(f"waits for {away}", fault)
+            return False
+        self._say("sends the periodic tasks")
+        return True
+
+    def _say(self, state: str, fault: Exception | None = None) -> None:
+        if state != self._state and fault:
+            logger.warning("beat %s: %s", state, fault)
+        elif state != self._state:
+            logger.info("beat %s", state)
+        self._state = state
+
+    def _follow_nodes(self, now: float) -> None:
+        """Give each living node its entries, and take those of the others away."""
+        self._ahead_s, nodes = {}, []
+        for pk, ahead_s in _living(timezone.now()).items():
+            self._ahead_s[node_queue(pk)] = ahead_s
+            nodes.append(pk)
+        if nodes != self._nodes:
+            entries = entries_for(self.app, nodes)
+            for name, at in last_runs(entries).items():
+                entries[name].last_run_at = min(at, timezone.now())
+            # A task without a last run waits for its interval: the worker that starts has sent it.
+            self._due = {
+                name: self._due.get(name) or now + apart_s(place) + (0 if one.is_due()[0] else _pause_s(one))
+                for place, (name, one) in enumerate(entries.items())
+            }
+            self.schedule, self._nodes, self._shown = entries, nodes, False
+        if not self._shown:
+            with suppress(DatabaseFault):  # a full disk must not stop the sweeps
+                rows_keep(self.schedule.values())
+                self._shown = True
+
+    def _follow_queues(self) -> None:
+        """Note the queues that nobody reads. Only a worker discards expired messages, so Redis would fill up."""
+        queues = list({queue_of(entry) for entry in self.schedule.values()})
+        lengths = self._broker.pipeline(transaction=False)
+        for queue in queues:
+            lengths.llen(queue)
+        before, self._waiting = self._waiting, dict(zip(queues, lengths.execute(), strict=True))
+        self._unread = {queue for queue in queues if FEW <= before.get(queue, 0) <= self._waiting[queue]}
+
+    def _send(self, entry: beat.ScheduleEntry) -> beat.ScheduleEntry:
+        if interval_s := interval_of(entry):
+            # The worker compares the time of expiry with its own clock.
+            expires = interval_s + self._ahead_s.get(queue_of(entry), 0.0)
+            entry.options = {**(entry.options or {}), "expires": expires}
+        self.apply_entry(entry)
+        entry.last_run_at = timezone.now()
+        return entry
+
+
+def _pause_s(entry: beat.ScheduleEntry) -> float:
+    """Return the time until the entry is due, rounded up: a calendar's entry must not be sent too early."""
+    return math.ceil(float(entry.is_due()[1]) * 10) / 10
+
+
+def _living(now: datetime) -> Mapping[UUID, float]:
+    """Return the nodes whose worker runs, each with the seconds by which its clock may be ahead of this one.
+
+    A node writes its heartbeat by its own clock. The host node is this machine.
+    """
+    rows = Node.objects.order_by("created_at", "pk").values_list("pk", "last_seen_at", "left_at", "lost_at")
+    return {
+        pk: max(0.0, (seen - now).total_seconds() + NUMBERS.node_beat_s) if place else 0.0
+        for place, (pk, seen, left, lost) in enumerate(rows)
+        if seen and not left and not lost
+    }
+
+
+@beat_embedded_init.connect
+def leave_worker(sender: beat.Service, **_: Any) -> None:
+    """Drop what the fork has of its worker, before it opens anything.
+
+    Celery has closed all inherited files. An object that still has the number of one would later write to, or close,
+    another file with that number.
+    """
+    connections.close_all()
+    gc.collect()
+    if isinstance(sender.scheduler, Scheduler):
+        sender.scheduler.worker = os.getppid()

@@ -1,0 +1,127 @@
+"""The entries of the schedule for given nodes, their rows for the admin, and a worker's part in both.
+
+A worker that starts sends each of its periodic tasks once, because it needs a sweep. It notes the runs in the rows.
+"""
+
+from __future__ import annotations
+
+import functools
+import time
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from datetime import datetime
+from typing import Any, Final
+from uuid import UUID
+
+from celery import Celery, current_app
+from celery.beat import ScheduleEntry
+from celery.signals import task_postrun, worker_ready
+from django.db import Error as DatabaseFault
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from node.models import PeriodicTask
+from node.wake import send
+from workers.runtime.queues import consumed
+from workers.runtime.schedule import EACH_NODE, node_of, node_queue
+
+KEY: Final = ("name", "queue")
+# When this process last wrote a run of a task, and with which error.
+_noted: Final[dict[tuple[str, str], tuple[float, str]]] = {}
+
+
+def entries_for(app: Celery, nodes: Collection[UUID]) -> dict[str, ScheduleEntry]:
+    """Return the entries of `beat_schedule`; one that is for each node is there once for each of `nodes`."""
+    found = {}
+    for name, fields in app.conf.beat_schedule.items():
+        options = {"queue": app.conf.task_default_queue} | fields.get("options", {})
+        for queue in map(node_queue, nodes) if options["queue"] == EACH_NODE else [options["queue"]]:
+            key = f"{name}@{queue}"
+            found[key] = ScheduleEntry(**fields | {"options": options | {"queue": queue}}, name=key, app=app)
+    return found
+
+
+def queue_of(entry: ScheduleEntry) -> str:
+    """Return the queue of an entry from `entries_for`."""
+    return str((entry.options or {})["queue"])
+
+
+def interval_of(entry: ScheduleEntry) -> float | None:
+    """Return the seconds between two runs; None for an entry of a calendar."""
+    return getattr(entry.schedule, "seconds", None)
+
+
+def apart_s(place: int) -> float:
+    """Return the delay of the task at this place in a list, which is less than a second.
+
+    Tasks that all begin at once would each get a thread, with a connection to the database.
+    """
+    return place % 30 * 0.03
+
+
+def _row(entry: ScheduleEntry, **run: object) -> PeriodicTask:
+    queue = queue_of(entry)
+    return PeriodicTask(
+        name=str(entry.name).removesuffix(f"@{queue}"),
+        task=str(entry.task),
+        queue=queue,
+        node_id=node_of(queue),
+        interval_s=interval_of(entry),
+        **run,
+    )
+
+
+def _write(rows: Iterable[PeriodicTask], *fields: str) -> None:
+    PeriodicTask.objects.bulk_create(rows, update_conflicts=True, unique_fields=KEY, update_fields=fields)
+
+
+def last_runs(entries: Mapping[str, ScheduleEntry]) -> dict[str, datetime]:
+    """Return when each of these entries last ran, if it has."""
+    rows = PeriodicTask.objects.values_list(*KEY, "last_run_at")
+    return {key: at for name, queue, at in rows if at and (key := f"{name}@{queue}") in entries}
+
+
+def rows_keep(entries: Iterable[ScheduleEntry]) -> None:
+    """Make the rows show these entries and no others."""
+    rows = {(row.name, row.queue): row for row in map(_row, entries)}
+    with transaction.atomic():
+        stored = PeriodicTask.objects.values_list("pk", *KEY)
+        PeriodicTask.objects.filter(pk__in=[pk for pk, *key in stored if tuple(key) not in rows]).delete()
+        _write(rows.values(), "task", "interval_s")
+
+
+@functools.cache
+def _on(queue: str) -> Mapping[str, ScheduleEntry]:
+    """Return the entries of a queue by their task."""
+    node = node_of(queue)
+    entries = entries_for(current_app, [node] if node else []).values()
+    return {str(entry.task): entry for entry in entries if queue_of(entry) == queue}
+
+
+def sweeps_send(queues: Iterable[str]) -> None:
+    """Send each periodic task of these queues once, except those of a calendar."""
+    entries = [entry for queue in queues for entry in _on(queue).values() if interval_of(entry)]
+    for place, entry in enumerate(entries):
+        send(str(entry.task), *entry.args or (), queue=queue_of(entry), after_s=apart_s(place))
+
+
+@worker_ready.connect
+def sweep_at_start(sender: Any, **_: Any) -> None:
+    """Send the periodic tasks of the queues that this worker consumes."""
+    sweeps_send(consumed(sender.app))
+
+
+@task_postrun.connect
+def note_run(task: Any, retval: object = None, **_: Any) -> None:
+    """Write the run of a periodic task into its row: at most every `periodic_noted_s`, unless its outcome changes."""
+    queue = (task.request.delivery_info or {}).get("routing_key") or ""
+    entry = _on(queue).get(task.name)
+    if entry is None:
+        return
+    error = f"{type(retval).__name__}: {retval}"[:500] if isinstance(retval, BaseException) else ""
+    before = _noted.get((task.name, queue))
+    if before is None or before[1] != error or time.monotonic() - before[0] >= NUMBERS.periodic_noted_s:
+        _noted[task.name, queue] = time.monotonic(), error
+        with suppress(DatabaseFault):  # the row is only shown, and a later run writes it
+            _write([_row(entry, last_run_at=timezone.now(), error=error)], "last_run_at", "error")
