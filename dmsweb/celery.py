@@ -17,7 +17,7 @@ os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # Celery would run Django's checks and ignore what they find. They load every page and form, and a worker serves none.
 os.environ.setdefault("CELERY_SKIP_CHECKS", "1")
 
-app = Celery("dmsweb")
+app = Celery("dmsweb", task_cls="workers.runtime.shutdown:Task")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.conf.update(
     accept_content=["json"],
@@ -62,6 +62,7 @@ app.conf.update(
 app.steps["worker"].update(
     {
         "workers.runtime.bootsteps:NodeWorker",
+        "workers.runtime.shutdown:Leaving",
         "workers.p2p.bootstep:Network",
     }
 )

@@ -453,6 +453,7 @@ class Numbers(BidNumbers):
     beat_look_s: float = 2.0  # between two looks of beat at its lease, the nodes and the queues
     beat_lease_s: float = 6.0
     periodic_noted_s: float = 15.0  # how often the last run of a periodic task is written
+    worker_stop_s: float = 6.0  # then a worker that was asked to stop ends without the tasks that still run
 
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0

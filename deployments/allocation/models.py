@@ -10,9 +10,10 @@ from capabilities.models import Identity
 from deployments.allocation.rules.failures import explain
 from node.models import Node
 from node.volume.people import keeper
+from node.workers.claims import Leased
 
 
-class Allocation(Recorded):
+class Allocation(Recorded, Leased):
     """An allocation of an ensemble on the node that runs it.
 
     These are the possible changes of its status, as in `deployments.rules.states.ALLOCATION_ARROWS`. If an attempt is
@@ -38,6 +39,7 @@ class Allocation(Recorded):
         "health_checked_at",
         "notes",
         "lease_until",
+        "lease_token",
     )
 
     class Status(models.TextChoices):
@@ -122,9 +124,6 @@ class Allocation(Recorded):
     restart_why = models.CharField(max_length=120, blank=True, help_text="It is being restarted, because ...")
     restart_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Its next attempt is not started before."
-    )
-    lease_until = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="A worker is starting or stopping it until then."
     )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     started_at = models.DateTimeField(null=True, blank=True)

@@ -29,7 +29,7 @@ class ShareSerializer(serializers.ModelSerializer[Share]):
 
     class Meta:
         model = Share
-        exclude = ("lease_until",)
+        exclude = ("lease_until", "lease_token")
 
 
 class JobSerializer(serializers.ModelSerializer[Job]):

@@ -5,8 +5,10 @@ from __future__ import annotations
 from django.db import models
 from django.utils import timezone
 
+from node.workers.claims import Leased
 
-class Share(models.Model):
+
+class Share(Leased):
     """The part of a deployment that another site won in one bidding round (`epoch`), as the orchestrator records it.
 
         wanted -> committed -> allocating -> allocated -> ended
@@ -39,9 +41,6 @@ class Share(models.Model):
     tries = models.PositiveIntegerField(default=0, help_text="In a row without an answer.")
     sequence = models.BigIntegerField(
         default=0, help_text="The number of the newest report that was accepted."
-    )
-    lease_until = models.DateTimeField(
-        null=True, blank=True, editable=False, help_text="A worker speaks with the site until then."
     )
     next_at = models.DateTimeField(
         default=timezone.now, db_index=True, help_text="When it is spoken with next."

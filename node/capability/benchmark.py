@@ -5,6 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 from django.db import IntegrityError, transaction
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -15,6 +16,7 @@ from node.machine.services.hardware import node_event, probe
 from node.models import BenchmarkRun, Node, Reservation
 from node.pages.live import changed
 from node.wake import wake
+from node.workers.stopping import Interrupted
 
 MEASURE = "workers.tasks.benchmark.measure"
 Status = BenchmarkRun.Status
@@ -70,14 +72,24 @@ def measure(pk: int) -> bool:
         return _end(row, Status.FAILED, "work started on this machine in the meantime")
     try:
         row.results = probe().benchmark(NUMBERS.benchmark_budget_s)
+    except Interrupted:
+        _running(row).update(status=Status.WANTED, started_at=None)
+        raise
     except Exception as error:  # noqa: BLE001 - whatever goes wrong, the row must say so
         return _end(row, Status.FAILED, f"measuring failed: {error}")
     row.version, row.hardware = VERSION, hardware_hash(row.node.hardware)
     return _end(row, Status.DONE, row.reason)
 
 
+def _running(row: BenchmarkRun) -> QuerySet[BenchmarkRun]:
+    """Return the row while this run of it goes on. The time of its start is the token of the claim."""
+    return BenchmarkRun.objects.filter(pk=row.pk, status=Status.RUNNING, started_at=row.started_at)
+
+
 def _end(row: BenchmarkRun, status: BenchmarkRun.Status, reason: str) -> bool:
     with transaction.atomic():
+        if not _running(row).update(status=status):
+            return False
         row.status, row.reason, row.ended_at = status, reason[:200], timezone.now()
         row.save()
         text = "benchmark done" if status == Status.DONE else f"no benchmark: {reason}"

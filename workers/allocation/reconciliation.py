@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
-from deployments.allocation.services.lifecycle import unfinished_on
+from deployments.allocation.services.lifecycle import drop_leases, unfinished_on
 from deployments.allocation.services.recovery import containers_kept, held, kept_of
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
@@ -26,6 +26,7 @@ from deployments.services.advance import under_way
 from deployments.services.stop import overdue_allocations, overdue_stop
 from node.models import Node
 from node.selectors import onboarded
+from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
 from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect, settle
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
@@ -54,6 +55,9 @@ def take_up(
 
     This order prevents the start of an allocation that has passed its deadline or must stop.
     """
+    with guarded("freeing the claims of ended workers on", node.name):
+        if a_worker_has_ended():
+            drop_leases(node.pk)
     with guarded("stopping overdue deployments on", node.name):
         overdue_stop(node, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):

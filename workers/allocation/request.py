@@ -20,6 +20,7 @@ from deployments.models import Allocation
 from deployments.rules.confinement import violations
 from node.allowance.services import allowed_to, way_to
 from node.machine.rules.resources import Resources
+from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
     ExecutionRequest,
@@ -55,15 +56,16 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
         now = time.monotonic()
         if now - last >= PROGRESS_EVERY_S:
             last = now
-            renew(allocation, lease_s=NUMBERS.step_lease_s, progress=text)
+            renew(allocation, text)
 
     def cancelled() -> bool:
         nonlocal last
+        leave_if_stopping()
         now = time.monotonic()
         if now - last >= NUMBERS.step_lease_s / 3:
             # This question also proves that the start is alive: a provision script may be silent for minutes.
             last = now
-            renew(allocation, lease_s=NUMBERS.step_lease_s)
+            renew(allocation)
         return must_stop(allocation.pk)
 
     mounted = mounts(

@@ -28,10 +28,11 @@ from deployments.allocation.services.lifecycle import (
     allocation_started,
     claim,
     claim_end,
-    ending_continues,
     let_go,
     must_stop,
+    renew,
     with_execution,
+    working_on,
 )
 from deployments.allocation.services.recovery import containers_kept, kept_of, noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, settling
@@ -54,6 +55,7 @@ from node.models import Node
 from node.selectors import local_ids
 from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
+from node.workers.stopping import leave_if_stopping
 from workers.allocation.request import request_of
 from workers.executors.base import (
     Cause,
@@ -112,8 +114,12 @@ def allocation_start(allocation_id: str) -> None:
     allocation = claim(allocation_id, now=timezone.now(), lease_s=NUMBERS.step_lease_s)
     if allocation is not None and allocation.reason == Cause.ENGINE_RESTARTED:
         allocation = _in_order(allocation)
-    if allocation is None:
-        return
+    if allocation is not None:
+        with working_on(allocation):
+            _start_claimed(allocation)
+
+
+def _start_claimed(allocation: Allocation) -> None:
     if allocation.stop_wanted:
         _stop_claimed(allocation, _usual_grace_s(allocation.pk))
         return
@@ -215,7 +221,12 @@ def allocation_stop(allocation_id: str) -> None:
     """Stop the allocation if a stop is requested and no other worker has claimed it."""
     grace_s = _usual_grace_s(allocation_id)
     allocation = claim(allocation_id, now=timezone.now(), lease_s=NUMBERS.step_lease_s + grace_s)
-    if allocation is not None and allocation.stop_wanted:
+    if allocation is None:
+        return
+    if not allocation.stop_wanted:
+        allocation.release()  # a late message has found the next attempt, which is due to start
+        return
+    with working_on(allocation):
         _stop_claimed(allocation, grace_s)
 
 
@@ -291,7 +302,8 @@ def _collect(allocation: Allocation) -> None:
         return
     # An event, a sweep and the start itself may all see the same end: only one of them may handle it.
     if claim_end(allocation, now=timezone.now(), lease_s=NUMBERS.step_lease_s):
-        _finish(allocation, ending)
+        with working_on(allocation):
+            _finish(allocation, ending)
 
 
 def _finish(allocation: Allocation, ending: Ending) -> None:
@@ -299,10 +311,11 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
 
     The removal comes before the deployment's own end, so a Completed deployment has left nothing on the machine.
     """
+    leave_if_stopping()
     ending = replace(ending, detail=covers_of(allocation).masked(ending.detail))
     keep_logs(allocation)
     with suppress(ExecutorError):  # without its executor it has left nothing
-        alive = partial(ending_continues, allocation, lease_s=NUMBERS.step_lease_s)
+        alive = partial(renew, allocation)
         executor = executor_of(allocation)
         if not (volumes_rescued(allocation, executor, alive) and keep_results(allocation, executor, alive)):
             let_go(allocation)  # the sweep comes back when the engine answers
@@ -310,7 +323,8 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
     try:
-        allocation_ended(allocation, ending)
+        if not allocation_ended(allocation, ending):
+            return  # the worker that has the claim now may still read from the execution
         if on_worker_node() and allocation.spec.get("results"):
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
         if not _container_stays(allocation):

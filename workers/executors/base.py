@@ -193,6 +193,7 @@ class ExecutionRequest:
     # Returns why an image of at least so many bytes has no room on the node; an empty text if it fits.
     too_large: Callable[[int], str] = lambda bytes_: ""
     progress: Callable[[str], None] = lambda text: None
+    # This and `progress` raise `node.workers.stopping.Interrupted` when the start is left to another worker.
     cancelled: Callable[[], bool] = lambda: False
 
 

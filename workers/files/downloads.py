@@ -19,6 +19,7 @@ import httpcore
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.machine.rules.quantities import show_bytes
+from node.workers.stopping import leave_if_stopping, pause
 from workers.files.store import Store
 from workers.files.web import header, opened
 
@@ -72,7 +73,7 @@ def _alone(place: Path, say: Callable[[str], None], stopped: Callable[[], bool])
             except BlockingIOError:
                 _demand_wanted(stopped)
                 say("waiting for the same download of another workload")
-                time.sleep(PAUSE_S)
+                pause(PAUSE_S)
         yield
     finally:
         os.close(lock)
@@ -101,7 +102,7 @@ def _whole(
         elif time.monotonic() > until:
             raise Refusal("download_failed", f"{url[:300]} cannot be downloaded: {fault}", status=502)
         say(f"trying again to download {url[:200]}: {fault}"[:300])
-        time.sleep(PAUSE_S)
+        pause(PAUSE_S)
 
 
 def _more(
@@ -141,6 +142,7 @@ def _more(
                     _demand_wanted(stopped)
                     room(have, have)
                     say(f"downloading: {have >> 20} of {total >> 20 or '?'} MiB")
+    leave_if_stopping()  # without a length, a connection that was cut looks like the end of the file
     room(have, have)
     return True
 
@@ -155,6 +157,7 @@ def _demand_room(size: int, have: int, too_large: Callable[[int], str]) -> None:
 
 
 def _demand_wanted(stopped: Callable[[], bool]) -> None:
+    leave_if_stopping()
     if stopped():
         raise Refusal("stopped", "it was stopped before the download had ended")
 
@@ -162,8 +165,12 @@ def _demand_wanted(stopped: Callable[[], bool]) -> None:
 def _demand(checksum: str, part: Path, url: str) -> None:
     """Raise Refusal, and delete the file, if it has another checksum."""
     kind, _, wanted = checksum.partition(":")
+    digest = hashlib.new(kind)
     with part.open("rb") as file:
-        found = hashlib.file_digest(file, kind).hexdigest()
+        while chunk := file.read(CHUNK_BYTES):
+            leave_if_stopping()
+            digest.update(chunk)
+    found = digest.hexdigest()
     if found != wanted:
         part.unlink()
         raise Refusal(

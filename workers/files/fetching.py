@@ -24,6 +24,7 @@ from deployments.files.rules.bundle import batches, sized_parts
 from deployments.files.rules.entries import PART_BYTES
 from deployments.models import Allocation
 from node.workers.rules import on_worker_node
+from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount
 from workers.files.context import Folder
 from workers.files.downloads import downloaded
@@ -198,4 +199,4 @@ def _get(
         elif time.monotonic() > until or (refused is not None and refused.status in (403, 404, 409)):
             raise refused or Refusal("files_missing", f"{source.name} does not have all of them")
         else:
-            time.sleep(PAUSE_S)
+            pause(PAUSE_S)

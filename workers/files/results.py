@@ -12,6 +12,7 @@ import io
 import logging
 import os
 import posixpath
+import secrets
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -36,6 +37,7 @@ from deployments.files.rules.results import Left, lost, still_held
 from deployments.files.services import results_note
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
+from node.workers.stopping import Interrupted, leave_if_stopping, pause
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.files.held import size_of
 from workers.log.storage import RESULTS, attempt_folder, kept_attempts
@@ -72,7 +74,10 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     directory = allocation.spec["execution"]["params"].get("working_directory") or ""
     paths = [posixpath.join(directory, path) for path in allocation.spec["results"]]
     archive = attempt_folder(allocation, allocation.attempt) / RESULTS
-    new = archive.with_name(f".{RESULTS}")
+    # Each claim has a file of its own: the holder before may only be paused.
+    for unfinished in archive.parent.glob(f".{RESULTS}*"):
+        unfinished.unlink(missing_ok=True)
+    new = archive.with_name(f".{RESULTS}-{secrets.token_hex(4)}")
     try:
         if executor.inspect(allocation.execution_id).state is State.GONE:
             return True
@@ -85,7 +90,8 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
         left, lacking = Left(left_out=(f"they could not be stored: {fault}",)), paths
     lacking = lacking if ran else []
     allocation.held_bytes = size_of(allocation, executor) if lacking else 0
-    Allocation.objects.filter(pk=allocation.pk).update(held_bytes=allocation.held_bytes)
+    if not allocation.held().update(held_bytes=allocation.held_bytes):
+        raise Interrupted
     # A reader that finds the archive needs its paths from the timeline.
     results_note(allocation, replace(left, left_out=(*left.left_out, *map(still_held, lacking))))
     if left.places:
@@ -159,7 +165,7 @@ class Archive:
         for number in range(TRIES):
             try:
                 place, chunks = executor.packed(execution_id, path)
-                with opened(chunks) as archive:
+                with opened(self._watched(chunks)) as archive:
                     self._add(place, archive)
                 self.places.append(place)
                 return
@@ -172,7 +178,17 @@ class Archive:
                     self.left_out.append(fault.detail)
                     return
             self._alive("waiting for the engine, to store its results")
-            time.sleep(PAUSE_S)
+            pause(PAUSE_S)
+
+    def _watched(self, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the chunks, and show meanwhile that the copy is alive: one file may take minutes."""
+        told = -LOOK_S
+        for chunk in chunks:
+            leave_if_stopping()
+            if (now := time.monotonic()) - told > LOOK_S:
+                told = now
+                self._alive(f"storing its results: {show_bytes(self.size)}")
+            yield chunk
 
     def _add(self, place: str, archive: io.BufferedReader) -> None:
         self._missing = 0
@@ -214,7 +230,6 @@ class Archive:
         now = time.monotonic()
         if size > BUFFER_BYTES or now - self._looked > LOOK_S:
             self._looked = now
-            self._alive(f"storing its results: {show_bytes(self.size)}")
             free = free_bytes(self._path.parent)
             if free is not None and free - size < NUMBERS.home_min_free_bytes:
                 self._full = "the disk of the node is full"

@@ -30,6 +30,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import FILES_VOLUME, Bundle, digest_of, sized_parts
 from deployments.files.rules.entries import FILE, PART_BYTES, Entry, is_digest, text_of
 from node.volume.people import keeper_parts
+from node.workers.stopping import leave_if_stopping
 from workers.volume.folders import owner_folder
 
 INDEX, TREE = "index", "tree"
@@ -124,6 +125,7 @@ class Store:
 
     def read(self, digest: str) -> bytes:
         """Return a part; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
+        leave_if_stopping()  # every long copy of files passes here
         place = self._part(digest)
         try:
             data = place.read_bytes()

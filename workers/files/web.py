@@ -18,6 +18,7 @@ from urllib.parse import urljoin, urlsplit
 import httpcore
 
 from capabilities.rules.refusal import Refusal
+from workers.transport.https import traced
 
 # Names of hosts, separated by commas, that may have private addresses.
 ALLOWED_VARIABLE: Final = "DMS_DOWNLOAD_HOSTS"
@@ -83,7 +84,7 @@ def opened(url: str, headers: Mapping[str, str], body: bytes | None = None) -> I
             asked = [("User-Agent", "dmsweb"), *headers.items()]
             method = "GET" if body is None else "POST"
             with pool.stream(
-                method, url, headers=asked, content=body, extensions={"timeout": TIMEOUTS}
+                method, url, headers=asked, content=body, extensions={"timeout": TIMEOUTS, "trace": traced}
             ) as answer:
                 if answer.status not in REDIRECTIONS:
                     yield answer

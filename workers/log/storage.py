@@ -21,6 +21,7 @@ from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
 from deployments.secret.services import covers_of
+from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process.shim import Log, times_of
 from workers.executors.registry import executors
@@ -160,6 +161,7 @@ def _write(batches: Iterable[list[Piece]], folder: Path) -> None:
     missing: list[bytes] = []
     try:
         for batch in batches:
+            leave_if_stopping()
             for at_ns, number, payload in batch:
                 if number == NOTICE and is_missing(payload):
                     missing.append(payload)

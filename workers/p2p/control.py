@@ -18,6 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.peers.rules.delivery import RefusedThere, Unreachable
+from node.workers.stopping import cut_when_stopping
 from workers.p2p.rules.framing import LENGTH_BYTES, PART_BYTES, FrameFault, framed, length_of
 
 SOCKET = "p2p.sock"
@@ -134,6 +135,7 @@ class Control:
         except OSError:
             link.close()
             raise
+        cut_when_stopping(link)
         return link
 
     def _kept(self) -> socket.socket | None:

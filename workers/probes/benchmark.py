@@ -22,6 +22,7 @@ from typing import Any
 
 from node.capability.rules import benchmark
 from node.capability.rules.benchmark import Unreadable, figure
+from node.workers.stopping import leave_if_stopping
 from workers.probes import gpu_copies
 
 logger = logging.getLogger(__name__)
@@ -92,6 +93,7 @@ def _first(*ways: Any) -> dict[str, Any]:
     for way in ways:
         if not way:
             continue
+        leave_if_stopping()
         try:
             done: dict[str, Any] = way()
             return done

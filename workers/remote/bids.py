@@ -30,6 +30,7 @@ from node.peers.rules.delivery import Unreachable
 from node.peers.services import host
 from node.peers.services.remote_nodes import peer_keys
 from node.peers.services.sending import ask, of_peer
+from node.workers.stopping import leave_if_stopping, pause
 
 logger = logging.getLogger(__name__)
 LOOK_S = 0.05
@@ -69,6 +70,7 @@ def _together(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
             looked = True
         time.sleep(LOOK_S)
     pool.shutdown(wait=False, cancel_futures=True)
+    leave_if_stopping()
     for did in late:
         rounds.round_silent(request, did, "it was slower than the others")
 
@@ -139,6 +141,7 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
         _wait(lambda: all(asking[did].done() for did in named), _until(request, EVERYONE))
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
+        leave_if_stopping()
         sampling.silent(request, told | {did for did, one in asking.items() if not one.cancelled()})
 
 
@@ -169,7 +172,7 @@ def _until(request: BidRequest, wave: Wave) -> float:
 
 def _wait(condition: Callable[[], bool], until: float) -> None:
     while not condition() and time.monotonic() < until:
-        time.sleep(LOOK_S)
+        pause(LOOK_S)
 
 
 def bids_of(request: BidRequest, peer: Peer) -> None:

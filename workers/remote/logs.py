@@ -24,6 +24,7 @@ from deployments.rules import states
 from node.models import Node
 from node.peers.rules.delivery import Unreachable
 from workers.log.storage import attempt_folder, keep_pieces
+from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)
 WHOLE = ".whole"
@@ -148,6 +149,7 @@ def _bounded(allocation: Allocation, attempt: int) -> Iterator[list[Piece]]:
         cursor = pulled.cursor
 
 
+@alone
 def keep_if_due(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site; do not ask again for a lost one."""
     row = Allocation.objects.select_related("node__identity").filter(pk=allocation_id).first()

@@ -34,9 +34,11 @@ from node.machine.rules.quantities import show_bytes
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
+from node.workers.stopping import leave_if_stopping
 from workers.files.results import part_of, results_of
 from workers.log.storage import OVER, RESULTS, attempt_folder
 from workers.remote.nodes.client import log_of, on_other_node
+from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)
 TEXTS_MAX = DUE_MAX = 1_000
@@ -191,6 +193,7 @@ def comes(allocation: Allocation, now: datetime) -> bool:
     return not ((folder / RESULTS).exists() or (folder / OVER).exists())
 
 
+@alone
 def fetch_if_due(allocation_id: str) -> None:
     """Bring the results of an ended allocation here, unless they are here or there are none. The sweep repeats this."""
     row = Allocation.objects.select_related("node__identity", "deployment").filter(pk=allocation_id).first()
@@ -257,6 +260,7 @@ def _sift(path: Path) -> None:
         count = itertools.count(1)
 
         def fits(size: int) -> bool:
+            leave_if_stopping()
             if next(count) > NUMBERS.results_max_count:
                 raise Broken(f"there are more than {NUMBERS.results_max_count:,} files and folders")
             return True

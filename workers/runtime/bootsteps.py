@@ -10,16 +10,18 @@ from pathlib import Path
 from typing import Any
 
 from celery import bootsteps
-from celery.signals import worker_ready, worker_shutting_down
+from celery.signals import worker_ready
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 
 from node.logger import services as logger_settings
 from node.models import Node
+from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
 from workers.runtime.home_lock import HomeLock
 from workers.runtime.periodic import sweeps_send
 from workers.runtime.queues import OF_THE_NODE, consumed
+from workers.runtime.shutdown import stop_soon
 
 logger = logging.getLogger(__name__)
 
@@ -55,7 +57,7 @@ class NodeWorker(bootsteps.StartStopStep):
 
     def close(self, worker: Any) -> None:
         """Leave the node. The lock stays until the process ends, because its tasks may still run."""
-        lifecycle.STOP.set()
+        stop_soon()
         with self._changing:
             node, self._held = self._held, None
         if node is not None:
@@ -64,7 +66,7 @@ class NodeWorker(bootsteps.StartStopStep):
     def _hold(self, node: Node) -> bool:
         """Begin the node's work. Return False if this worker stops, or must stop."""
         with self._changing:
-            if lifecycle.STOP.is_set() or not lifecycle.forget_claims(node):
+            if STOPPING.is_set() or not lifecycle.forget_claims(node):
                 return False
             self._held = node
             lifecycle.begin(node)
@@ -72,18 +74,18 @@ class NodeWorker(bootsteps.StartStopStep):
 
     def _follow(self, worker: Any, node: Node, lock: HomeLock) -> None:
         lock.take(wait=True)
-        while self._held is None and not lifecycle.STOP.is_set():
+        while self._held is None and not STOPPING.is_set():
             try:
                 if self._hold(node):
                     self._consume(worker)
                     logger.info("this worker has taken over the node %s", node.name)
-                elif not lifecycle.STOP.is_set():
+                elif not STOPPING.is_set():
                     os.kill(os.getpid(), signal.SIGTERM)
                     break
             except DatabaseFault as fault:
                 logger.warning("taking over the node failed, trying again: %s", fault)
                 close_old_connections()
-                lifecycle.STOP.wait(1.0)
+                STOPPING.wait(1.0)
         connections.close_all()
 
     def _consume(self, worker: Any) -> None:
@@ -99,9 +101,3 @@ def consuming(**_: Any) -> None:
     logger_settings.start()
     if file := os.environ.get("DMS_ALIVE_FILE"):
         Path(file).write_text(f"{os.getpid()}\n")
-
-
-@worker_shutting_down.connect
-def stopping(**_: Any) -> None:
-    """Stop the node's threads at the signal. A worker that waits for the node's lock no longer takes over."""
-    lifecycle.STOP.set()

@@ -20,6 +20,7 @@ from node.models import Node
 from node.selectors import local_node
 from node.wake import send
 from node.workers.rules import on_worker_node
+from node.workers.stopping import STOPPING
 from workers.allocation import reconciliation
 from workers.executors.base import Executor
 from workers.executors.registry import executors
@@ -31,20 +32,19 @@ from workers.runtime.key_agent import KeyHolder
 from workers.tasks.execute import collect, take_up
 
 logger = logging.getLogger(__name__)
-STOP = threading.Event()
 
 
 def _watch(executor: Executor, node: Node) -> None:
     def ended(execution_id: str) -> None:
         send(collect.name, execution_id, queue=f"executor.{node.pk}")
 
-    while not STOP.is_set():
+    while not STOPPING.is_set():
         try:
-            executor.watch(node.identity.did, ended, STOP)
+            executor.watch(node.identity.did, ended, STOPPING)
         except Exception:
             logger.exception("watching the executor %s; trying again", executor.name)
         close_old_connections()
-        STOP.wait(1.0)
+        STOPPING.wait(1.0)
 
 
 def _take_over() -> None:
@@ -54,7 +54,7 @@ def _take_over() -> None:
         name = f"watch-{executor.name}"
         threading.Thread(target=_watch, args=(executor, node), name=name, daemon=True).start()
     checks = Runner(node.pk, executors(node.identity.did))
-    threading.Thread(target=checks.run, args=(STOP,), name="health", daemon=True).start()
+    threading.Thread(target=checks.run, args=(STOPPING,), name="health", daemon=True).start()
     steps: dict[str, Callable[[], object]] = {
         "event": lambda: node_event(node, WORKER_STARTED, "worker started"),
         "executors": lambda: record_executors(node),
@@ -99,7 +99,7 @@ def own_node() -> Node:
             return _node_of_key()
         except DatabaseFault as fault:
             logger.warning("the site cannot be reached: %s", fault)
-        STOP.wait(1.0)
+        STOPPING.wait(1.0)
 
 
 def _hold_keys() -> None:
@@ -128,14 +128,14 @@ def forget_claims(node: Node) -> bool:
 
 def begin(node: Node) -> None:
     """Start the node's threads. One of them adopts the executions, so that the worker serves its queues at once."""
-    threading.Thread(target=heartbeat.beat, args=(node, STOP), name="presence", daemon=True).start()
+    threading.Thread(target=heartbeat.beat, args=(node, STOPPING), name="presence", daemon=True).start()
     if on_worker_node():
-        threading.Thread(target=FENCE.run, args=(STOP,), name="fence", daemon=True).start()
+        threading.Thread(target=FENCE.run, args=(STOPPING,), name="fence", daemon=True).start()
     threading.Thread(target=_take_over, name="take-over", daemon=True).start()
 
 
 def end(node: Node) -> None:
-    """Leave the node after STOP was set. The executions continue, and the next worker adopts them.
+    """Leave the node after STOPPING was set. The executions continue, and the next worker adopts them.
 
     What is ready for the next deployment goes: a site that never starts again leaves nothing unused on its engine.
     """

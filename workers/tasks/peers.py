@@ -65,6 +65,7 @@ def tell_revocations(keys: list[str]) -> None:
 
 @shared_task(name=hello.GREET_BACK)
 @ASKS()
+@alone
 def greet_back(pk: int) -> None:
     """Say hello to one site, and fetch its new revocations."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):
@@ -88,6 +89,7 @@ def deliver() -> None:
 
 @shared_task
 @ASKS()
+@alone
 def deliver_to(pk: int) -> None:
     """Send the messages that wait for one site."""
     for peer in Peer.objects.filter(pk=pk, blocked_at=None):

@@ -26,6 +26,7 @@ from node.peers.services import connections
 from node.peers.services.sending import ask, of_peer
 from node.volume.people import PEOPLE_SINCE
 from node.wake import NETWORK
+from node.workers.stopping import Interrupted
 from workers.allocation.reconciliation import guarded
 from workers.remote.bids import bids_ask
 from workers.remote.volumes import deleted_there, to_delete
@@ -42,14 +43,19 @@ REPORTS = Part("reports", NUMBERS.reports_at_once, urgent=True)
 
 @shared_task(name=rounds.COLLECT)
 @ROUNDS(holder_in(BidRequest, "deployment__owner_id"))
+@alone
 def collect(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
     request = rounds.round_begin(request_id, timezone.now())
     if request is None:
         return
     peers = list(Peer.objects.filter(did__in=request.asked))
-    bids_ask(request, peers)
-    edges_measure(request)
+    try:
+        bids_ask(request, peers)
+        edges_measure(request)
+    except Interrupted:
+        rounds.round_let_go(request)
+        raise
     rounds.round_close(request, timezone.now())
     deployment_advance(str(request.deployment_id))
 
@@ -76,16 +82,15 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 @SHARES(holder_in(Share, "site"))
 def step(share_id: int) -> None:
     """Send the due messages to a share's site until there are no more, or the site does not answer."""
-    share = conversation.share_claim(share_id, timezone.now())
-    while share is not None:
-        answered = _say(share)
-        conversation.share_let_go(share)
-        if answered is None:
+    while share := conversation.share_claim(share_id, timezone.now()):
+        try:
+            answered = _say(share)
+        finally:
+            share.release()
+        if answered is not None:
+            deployment_advance(share.deployment_id)
+        if not answered and not conversation.share_moved_on(share):
             return
-        deployment_advance(share.deployment_id)
-        if not answered:
-            return
-        share = conversation.share_claim(share_id, timezone.now())
 
 
 def _say(share: Share) -> bool | None:
@@ -122,6 +127,7 @@ def _say(share: Share) -> bool | None:
 
 @shared_task(name=REPORT)
 @REPORTS(holder_in(Deployment, "site"))
+@alone
 def report(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, and repeat this while the state has changed meanwhile."""
     while (due := reports.report_due(deployment_id, timezone.now())) is not None:

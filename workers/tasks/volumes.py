@@ -42,6 +42,7 @@ def remove(volume_id: int) -> None:
 
 @shared_task(name=COMPARE)
 @ASKS()
+@alone
 def compare(did: str) -> None:
     """Compare the volumes with one site, after a start, an end, a deletion or its upgrade."""
     for peer in _able(Peer.objects.filter(did=did)):

@@ -13,12 +13,14 @@ import re
 import ssl
 import threading
 import time
+from collections.abc import Mapping
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
 from node.peers.rules.addresses import PIN_MARK, address_check
 from node.peers.rules.delivery import RefusedThere, Step, Unreachable, step_of, unknown_name
 from node.sync_http import httpx
+from node.workers.stopping import cut_when_stopping
 
 
 class PinnedContext(ssl.SSLContext):
@@ -80,6 +82,12 @@ SAYS: dict[Step, str] = {
 def plain_allowed() -> bool:
     """Say whether the operator allows plain HTTP to other machines."""
     return os.environ.get("DMS_PEER_PLAIN_HTTP", "").lower() in ("1", "true", "yes", "on")
+
+
+def traced(event: str, facts: Mapping[str, Any]) -> None:
+    """Have each new connection cut when the worker stops. This is a callback for the extension `trace` of httpcore."""
+    if event.endswith((".connect_tcp.complete", ".start_tls.complete")):
+        cut_when_stopping(facts["return_value"].get_extra_info("socket"))
 
 
 class Https:
@@ -146,7 +154,7 @@ class Https:
         ends_at = time.monotonic() + timeout_s
         try:
             with self._http(pin).stream(
-                method, f"{site}/api/v1{path}", timeout=patience, **options
+                method, f"{site}/api/v1{path}", timeout=patience, extensions={"trace": traced}, **options
             ) as response:
                 body = _bounded(response, site, ends_at)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as fault:

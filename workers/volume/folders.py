@@ -15,8 +15,8 @@ import posixpath
 import re
 import shutil
 import time
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +24,7 @@ from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.rules.host_paths import reaches_engine
 from node.allowance.rules import HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
+from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, ExecutorError, Mount
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
@@ -110,6 +111,7 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
 
 def set_aside(home: Path, folder: str, name: str, new_name: str) -> None:
     """Rename the folder of a volume, so that a new volume can use the name. Harmless when the folder is gone."""
+    _unfilled(folder_of(home, folder, name)).unlink(missing_ok=True)
     with suppress(FileNotFoundError):
         folder_of(home, folder, name).rename(folder_of(home, folder, new_name))
 
@@ -132,6 +134,7 @@ def used_bytes(
     total, waiting, until = 0, [folder], time.monotonic() + within_s
     seen: set[tuple[int, int]] = set()
     while waiting:
+        leave_if_stopping()
         if time.monotonic() > until:
             raise TimeoutError(f"{folder} has more files than can be measured in {within_s} s")
         try:
@@ -170,8 +173,23 @@ def _mount(volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Co
         source=folder,
         destination=_destination(destination),
         read_only=read_only,
-        new="/" not in source and _is_empty(folder),
+        new="/" not in source and (_is_empty(folder) or _unfilled(folder).exists()),
     )
+
+
+@contextmanager
+def filling(volumes: Iterable[Mount]) -> Iterator[None]:
+    """Let new volumes count as new until the block has put all their first files into them."""
+    marks = [_unfilled(mount.source) for mount in volumes if mount.new]
+    for mark in marks:
+        mark.touch()
+    yield
+    for mark in marks:
+        mark.unlink(missing_ok=True)
+
+
+def _unfilled(volume: Path) -> Path:
+    return volume.with_name(f".unfilled-{volume.name}")
 
 
 def _is_empty(folder: Path) -> bool:

@@ -6,17 +6,19 @@ report changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Q, QuerySet
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.paging import under
+from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.failures import failed
 from deployments.allocation.rules.health import IMAGE_CHECK
 from deployments.allocation.services.health import first_health
@@ -33,12 +35,15 @@ from deployments.allocation.services.recovery import (
 )
 from deployments.allocation.services.uptime import settle_soon
 from deployments.ensemble.document import allocation_of
-from deployments.models import DOCUMENTS, Allocation, Deployment
+from deployments.models import DOCUMENTS, Allocation, Deployment, Share
 from deployments.rules import states
 from deployments.services.timeline import announce, record
 from node.machine.services.ledger import allocate, release
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.wake import wake
+from node.workers.claims import free_abandoned, take, unclaimed
+from node.workers.rules import on_worker_node
+from node.workers.stopping import Interrupted, leave_if_stopping
 
 STOP = "workers.tasks.execute.stop"
 Status = Allocation.Status
@@ -76,15 +81,15 @@ def ask_start(deployment: Deployment, allocations: Iterable[Allocation]) -> None
 def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | None:
     """Claim the work on an allocation for `lease_s` seconds. Return None if another worker has it or none is due."""
     row = Allocation.objects.filter(pk=allocation_id)
-    free = row.exclude(status__in=states.ALLOCATION_TERMINAL).filter(
-        Q(lease_until=None) | Q(lease_until__lt=now)
-    )
-    lease = now + timedelta(seconds=lease_s)
+    unended = row.exclude(status__in=states.ALLOCATION_TERMINAL)
     # Most allocations are not part of a group's restart, so the cheaper condition is tried first.
-    taken = free.filter(due_alone(now)).update(lease_until=lease)
-    if not taken and row.exclude(restart_why="").exists():
-        taken = free.filter(due(now)).update(lease_until=lease)
-    return with_all(row).first() if taken else None
+    token = take(unended.filter(due_alone(now)), now=now, lease_s=lease_s)
+    if not token and row.exclude(restart_why="").exists():
+        token = take(unended.filter(due(now)), now=now, lease_s=lease_s)
+    allocation = with_all(row).first() if token else None
+    if allocation is not None:
+        allocation.claim = token
+    return allocation
 
 
 def with_all(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
@@ -105,37 +110,30 @@ def must_stop(allocation_id: str) -> bool:
 
 def claim_end(allocation: Allocation, *, now: datetime, lease_s: float) -> bool:
     """Claim the task of recording the end of an allocation. Return False if another worker does it or has done it."""
-    taken = (
-        Allocation.objects.filter(pk=allocation.pk, attempt=allocation.attempt)
-        .exclude(status__in=states.ALLOCATION_TERMINAL)
-        .filter(Q(lease_until=None) | Q(lease_until__lt=now))
-        .update(lease_until=now + timedelta(seconds=lease_s))
-    )
-    return bool(taken)
+    row = Allocation.objects.filter(pk=allocation.pk, attempt=allocation.attempt)
+    allocation.claim = take(row.exclude(status__in=states.ALLOCATION_TERMINAL), now=now, lease_s=lease_s)
+    return bool(allocation.claim)
 
 
 def let_go(allocation: Allocation, *, progress: str = "") -> None:
     """Give up the claim, so that the next sweep finds the work."""
-    Allocation.objects.filter(pk=allocation.pk).update(lease_until=None, progress=progress[:120])
+    allocation.release(progress=progress[:120])
     announce(allocation.deployment, [allocation.node_id])
 
 
-def renew(allocation: Allocation, *, lease_s: float, progress: str = "") -> bool:
-    """Extend the claim and store the progress. Return False if somebody has asked to stop the allocation."""
-    now = timezone.now()
-    fields: dict[str, object] = {"lease_until": now + timedelta(seconds=lease_s)}
-    if progress:
-        fields["progress"] = progress[:120]
-    Allocation.objects.filter(pk=allocation.pk, status=Status.PENDING).update(**fields)
-    announce(allocation.deployment, [allocation.node_id])
-    return not must_stop(allocation.pk)
+@contextmanager
+def working_on(allocation: Allocation) -> Iterator[None]:
+    """Leave a claimed allocation as it was, and due, if the work on it is interrupted."""
+    try:
+        yield
+    except Interrupted:
+        let_go(allocation)
 
 
-def ending_continues(allocation: Allocation, progress: str, *, lease_s: float) -> None:
-    """Extend the claim on the end of an attempt, whose results take long to store, and show the progress."""
-    Allocation.objects.filter(pk=allocation.pk, attempt=allocation.attempt).exclude(
-        status__in=states.ALLOCATION_TERMINAL
-    ).update(lease_until=timezone.now() + timedelta(seconds=lease_s), progress=progress[:120])
+def renew(allocation: Allocation, progress: str = "") -> None:
+    """Extend the claim and store the progress. Raise Interrupted if the claim is lost, or the worker is stopping."""
+    leave_if_stopping()
+    allocation.renew(NUMBERS.step_lease_s, **({"progress": progress[:120]} if progress else {}))
     announce(allocation.deployment, [allocation.node_id])
 
 
@@ -153,7 +151,7 @@ def allocation_started(
     notes: Iterable[str] = (),
     exposed: Iterable[int] = (),
 ) -> bool:
-    """Record that the execution runs. Return False if the allocation has ended or has another attempt meanwhile.
+    """Record that the execution runs. Return False if the allocation has ended, or has another attempt or worker.
 
     `image_check` is the health check that the image brings. It is made for the service that the image runs, so it
     counts for a task only if the ensemble asks for it. `notes` say what the node could not do as it was asked.
@@ -165,24 +163,26 @@ def allocation_started(
     changes = {"spec": spec} if spec != allocation.spec else {}
     with transaction.atomic():
         _lock(allocation.deployment_id)
-        changed = Allocation.objects.filter(
-            pk=allocation.pk, status=Status.PENDING, attempt=allocation.attempt
-        ).update(
-            status=Status.RUNNING,
-            priv_addr=priv_addr,
-            exposed=" ".join(map(str, sorted(exposed)[:EXPOSED_MAX])),
-            started_at=started_at or timezone.now(),
-            lease_until=None,
-            progress="",
-            reason="",
-            detail="",
-            restart_why="",
-            restart_at=None,
-            up_at=None,
-            held_bytes=0,
-            notes="\n".join(notes),
-            **first_health(spec),
-            **changes,
+        changed = (
+            allocation.held()
+            .filter(status=Status.PENDING, attempt=allocation.attempt)
+            .update(
+                status=Status.RUNNING,
+                priv_addr=priv_addr,
+                exposed=" ".join(map(str, sorted(exposed)[:EXPOSED_MAX])),
+                started_at=started_at or timezone.now(),
+                lease_until=None,
+                progress="",
+                reason="",
+                detail="",
+                restart_why="",
+                restart_at=None,
+                up_at=None,
+                held_bytes=0,
+                notes="\n".join(notes),
+                **first_health(spec),
+                **changes,
+            )
         )
         if not changed:
             return False
@@ -205,14 +205,15 @@ def allocation_started(
 def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
     """Record the end of the attempt with its cause, then restart the allocation or free its resources.
 
-    Returns False if the end was recorded already.
+    Returns False if the end was recorded already, or another worker has claimed that.
     """
     status, cause, text = _verdict(allocation, ending)
     now = timezone.now()
     with transaction.atomic():
         _lock(allocation.deployment_id)
         changed = (
-            Allocation.objects.filter(pk=allocation.pk, attempt=allocation.attempt)
+            allocation.held()
+            .filter(attempt=allocation.attempt)
             .exclude(status__in=states.ALLOCATION_TERMINAL)
             .update(
                 status=status,
@@ -298,12 +299,14 @@ def unfinished_on(node_id: UUID) -> list[tuple[str, bool]]:
         Allocation.objects.filter(node_id=node_id)
         .filter(due(now))
         .exclude(status__in=states.ALLOCATION_TERMINAL)
-        .filter(Q(lease_until=None) | Q(lease_until__lt=now))
+        .filter(unclaimed(now))
         .order_by("created_at")
         .values_list("pk", "stop_wanted")
     )
 
 
 def drop_leases(node_id: UUID) -> None:
-    """Remove the claims that the node's previous worker left. The worker calls this when it starts."""
-    Allocation.objects.filter(node_id=node_id).exclude(lease_until=None).update(lease_until=None)
+    """Free the claims that ended workers of this node have left. Those of the host node also claim shares."""
+    free_abandoned(Allocation.objects.filter(node_id=node_id))
+    if not on_worker_node():
+        free_abandoned(Share.objects.all())

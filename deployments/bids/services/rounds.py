@@ -289,6 +289,11 @@ def round_begin(request_id: int, now: datetime) -> BidRequest | None:
     return request if rows.update(closes_at=request.closes_at) else None
 
 
+def round_let_go(request: BidRequest) -> None:
+    """Leave an open round to the next sweep, which need not wait for the end of its window."""
+    BidRequest.objects.filter(pk=request.pk, closed_at=None).update(closes_at=None)
+
+
 def round_close(request: BidRequest, now: datetime) -> None:
     """Close a round: it takes no more answers."""
     BidRequest.objects.filter(pk=request.pk, closed_at=None).update(closed_at=now)

@@ -13,7 +13,6 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Q
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -35,6 +34,7 @@ from node.models import Node, Peer
 from node.peers.exclusions import CODE as PEER_ENDED
 from node.volume.people import COMPARE, PEOPLE_SINCE, person_key
 from node.wake import NETWORK, wake
+from node.workers.claims import take
 
 State = Share.State
 COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
@@ -62,15 +62,17 @@ class Message:
 
 def share_claim(pk: int, now: datetime) -> Share | None:
     """Claim a share for sending messages to its site; return None if another worker has it or nothing is due."""
-    free = Share.objects.filter(pk=pk, state__in=SPEAKS).filter(Q(lease_until=None) | Q(lease_until__lt=now))
-    if not free.update(lease_until=now + timedelta(seconds=NUMBERS.share_lease_s)):
+    token = take(Share.objects.filter(pk=pk, state__in=SPEAKS), now=now, lease_s=NUMBERS.share_lease_s)
+    if not token:
         return None
-    return Share.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
+    share = Share.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
+    share.claim = token
+    return share
 
 
-def share_let_go(share: Share) -> None:
-    """Release a claimed share."""
-    Share.objects.filter(pk=share.pk).update(lease_until=None)
+def share_moved_on(share: Share) -> bool:
+    """Say whether a share has another state by now. A worker that was woken for it may have found it claimed."""
+    return Share.objects.filter(pk=share.pk).exclude(state=share.state).exists()
 
 
 def message_due(share: Share, now: datetime) -> Message | None:
@@ -151,9 +153,14 @@ def _understood(share: Share, message: Message, answer: Any) -> Mapping[str, Any
 
 
 def _lock(share: Share) -> None:
-    """Lock the deployment's row before those of its allocations, in the same order as everywhere."""
+    """Lock the deployment's row before those of its allocations, in the same order as everywhere.
+
+    Raise Interrupted if another worker speaks with the site by now.
+    """
     row = Deployment.objects.select_for_update(no_key=True).filter(pk=share.deployment_id)
     row.values_list("pk", flat=True).first()
+    if share.claim:
+        share.renew(NUMBERS.share_lease_s)
 
 
 def _ended(share: Share, now: datetime) -> None:
@@ -209,7 +216,7 @@ def share_unreached(
 ) -> None:
     """Store that the site could not be reached: give a commit up after a few tries, and send other messages again."""
     if message.behavior == COMMIT and not passing and share.tries + 1 >= NUMBERS.share_commit_tries_max:
-        Share.objects.filter(pk=share.pk, state=share.state).update(
+        share.held().filter(state=share.state).update(
             state=State.REFUSED,
             problem={"detail": f"not reached: {why}"[:1000]},
             trouble=why[:500],
@@ -226,6 +233,4 @@ def _later(share: Share, why: str, now: datetime, pause_s: float, *, lost: bool 
     values: dict[str, Any] = {"tries": share.tries + 1, "trouble": why[:500]}
     if lost:
         values["problem"] = {"detail": why[:1000], "lost": True}
-    Share.objects.filter(pk=share.pk, state=share.state).update(
-        next_at=now + timedelta(seconds=pause_s), **values
-    )
+    share.held().filter(state=share.state).update(next_at=now + timedelta(seconds=pause_s), **values)

@@ -31,6 +31,7 @@ from node.models import Node, Peer
 from node.pages.rules.formats import span
 from node.peers.selectors.names import site_name
 from node.wake import NETWORK, wake
+from node.workers.claims import unclaimed
 
 STEP = "workers.tasks.shares.step"
 State = Share.State
@@ -172,9 +173,7 @@ def shares_take_back(deployment: Deployment, *, epoch: int | None = None) -> Non
         return
     # A site that was not told to start has nothing that could still run.
     rows.filter(pk__in=keys, state=State.COMMITTED).update(ports={})
-    rows.filter(pk__in=keys).update(
-        state=State.REVERTING, stop_asked_at=now, next_at=now, lease_until=None, tries=0
-    )
+    rows.filter(pk__in=keys).update(state=State.REVERTING, stop_asked_at=now, next_at=now, tries=0)
     for key in keys:
         wake(STEP, key, queue=NETWORK)
 
@@ -253,5 +252,5 @@ def _texts(item: Any) -> dict[str, str]:
 def shares_due(now: datetime) -> QuerySet[Share, int]:
     """Return the shares with a message that is due, the longest waiting first."""
     rows = Share.objects.exclude(state__in=(State.ENDED, State.REFUSED)).filter(next_at__lte=now)
-    free = rows.filter(Q(lease_until=None) | Q(lease_until__lt=now))
+    free = rows.filter(unclaimed(now))
     return free.order_by("next_at").values_list("pk", flat=True)[:1000]

@@ -10,12 +10,17 @@ from typing import Any, TypeVar
 
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder, Holdings
+from node.workers.stopping import Interrupted
 
 Result = TypeVar("Result")
 
 
 def nothing() -> None:
     """Do nothing after a message."""
+
+
+def _closed() -> Refusal:
+    return Refusal("mailbox_closed", "this actor is stopping", status=503, hint="try again later")
 
 
 class Mailbox:
@@ -57,7 +62,7 @@ class Mailbox:
         future: Future[Result] = Future()
         with self._lock:
             if self._stopped:
-                raise Refusal("mailbox_closed", "this actor is stopping", status=503, hint="try again later")
+                raise _closed()
             if not self._senders.has_room(sender, self._depth):
                 raise Refusal(
                     "mailbox_full",
@@ -104,6 +109,9 @@ class Mailbox:
             return
         try:
             result = work()
+        except Interrupted:
+            self._after()
+            future.set_exception(_closed())
         except BaseException as error:  # noqa: BLE001 - the caller that waits gets it
             self._after()
             future.set_exception(error)

@@ -20,6 +20,7 @@ from node.outside import OUTSIDE
 from node.pages.live import changed
 from node.peers.rules.delivery import Unreachable
 from node.peers.rules.hosting import WITHOUT, wanted
+from node.workers.stopping import pause
 
 LEASE = timedelta(seconds=NUMBERS.p2p_lease_s)
 
@@ -94,7 +95,7 @@ def host_await() -> None:
     # Count from the demand, so that a host which has failed does not make every later call wait.
     until = settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s
     while time.time() < until and not host_up():
-        time.sleep(LOOK_S)
+        pause(LOOK_S)
 
 
 def state() -> dict[str, Any]:

@@ -31,6 +31,7 @@ from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
 from node.peers.services.host import host_await, host_up
 from node.peers.services.parallel import at_once
 from node.peers.services.peers import peer_failed, peer_seen
+from node.workers.stopping import leave_if_stopping, pause
 
 MS = 1_000_000
 EXPIRED = ("message_expired", "invalid_message")
@@ -320,6 +321,7 @@ def carry(
                 place = pinned(address, to.certificate)
                 data = transport_of(address).carry(envelope, place, verb, left_s, connect_s)
             except Unreachable as fault:
+                leave_if_stopping()  # this worker has cut the connection itself
                 # A try that had hardly any time left proves nothing: keep the earlier failure.
                 if address not in failures or left_s >= NUMBERS.peer_connect_timeout_s:
                     failures[address] = fault
@@ -332,7 +334,7 @@ def carry(
         pause_s = pause_before(attempt)
         if not addresses or attempt + 1 == rounds or time.monotonic() + pause_s >= ends_at:
             break
-        time.sleep(pause_s)
+        pause(pause_s)
     raise _together(failures, to)
 
 

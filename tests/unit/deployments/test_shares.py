@@ -194,6 +194,7 @@ def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: Hou
     share = Share.objects.get()
     assert (share.state, "not reached" in share.problem["detail"]) == (Share.State.REVERTING, True)
     there.other.failures, there.status = [], "Completed"
+    Share.objects.update(next_at=timezone.now())
     steps(deployment)
     assert Share.objects.get().state == Share.State.ENDED
     assert there.told[-1] == "revert"

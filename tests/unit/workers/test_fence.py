@@ -183,7 +183,7 @@ def test_a_worker_started_while_its_site_is_away_waits_for_it_and_keeps_to_the_l
     monkeypatch.setattr(lifecycle, "FENCE", fencing.FENCE)
     monkeypatch.setattr(lifecycle, "_node_of_key", local_node)
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
-    monkeypatch.setattr(lifecycle, "STOP", threading.Event())
+    monkeypatch.setattr(lifecycle, "STOPPING", threading.Event())
     assert lifecycle.own_node() == node
     assert engine.killed == {"moves-1": Cause.CUT_OFF}
     assert not Allocation.objects.exists()

@@ -1,4 +1,4 @@
-"""A worker that starts watches first, whatever else fails; periodic turns never pile up."""
+"""A worker that starts watches first, whatever else fails."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.runtime import lifecycle
-from workers.tasks import execute
 
 WAIT_S = 10
 
@@ -40,7 +39,7 @@ def test_nothing_that_fails_keeps_the_executions_from_being_watched(monkeypatch:
     def fail(*_: object, **__: object) -> None:
         raise OperationalError("away")
 
-    monkeypatch.setattr(lifecycle, "STOP", stop)
+    monkeypatch.setattr(lifecycle, "STOPPING", stop)
     monkeypatch.setattr(lifecycle, "local_node", lambda: node)
     monkeypatch.setattr(lifecycle, "executors", lambda did: {"watched": executor})
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
@@ -65,23 +64,3 @@ def test_claims_of_the_worker_before_are_forgotten(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
     lifecycle.forget_claims(node)
     assert not Allocation.objects.exclude(lease_until=None).exists()
-
-
-def test_a_turn_passes_while_the_one_before_is_still_at_it() -> None:
-    begun, gate, turns = threading.Event(), threading.Event(), list[int]()
-
-    @execute.alone
-    def slow() -> None:
-        turns.append(1)
-        begun.set()
-        gate.wait(WAIT_S)
-
-    first = threading.Thread(target=slow)
-    first.start()
-    assert begun.wait(WAIT_S)
-    slow()
-    assert turns == [1]
-    gate.set()
-    first.join(WAIT_S)
-    slow()
-    assert turns == [1, 1]

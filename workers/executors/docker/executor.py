@@ -46,6 +46,7 @@ from workers.executors.docker.images.base import REFERENCE, REPOSITORY
 from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog, with_build
 from workers.executors.docker.images.checks import ready
+from workers.executors.docker.images.exchange import awaited
 from workers.executors.docker.images.platforms import platforms
 from workers.executors.docker.images.stock import Stock
 from workers.executors.docker.launch import Launch
@@ -201,7 +202,10 @@ class DockerExecutor(Defaults):
             return found
         self._causes.remember(execution_id, Cause.STOPPED, "stopped on request")
         with self._engine.errors("stopping the container", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
-            self._engine.client().stop(self._container(execution_id), timeout=math.ceil(grace_s))
+            path = f"/containers/{self._container(execution_id)}/stop"
+            awaited(
+                self._engine, path, within_s=grace_s + NUMBERS.docker_timeout_s, t=str(math.ceil(grace_s))
+            )
         return self.inspect(execution_id)
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:

@@ -19,6 +19,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.images.exchange import awaited
 
 PLACE = "/volumes"
 ENGINE = Engine()
@@ -60,7 +61,8 @@ def _run(folder: Path, argv: Sequence[str]) -> str:
         )
         try:
             client.start(made)
-            code = int(client.wait(made, timeout=int(NUMBERS.volume_rooted_s))["StatusCode"])
+            ended = awaited(ENGINE, f"/containers/{made['Id']}/wait", within_s=NUMBERS.volume_rooted_s)
+            code = int(ended["StatusCode"])
             output = bytes(client.logs(made, stdout=True, stderr=False)).decode(errors="replace")
             if code and not output:
                 said = bytes(client.logs(made, stdout=False, stderr=True)).decode(errors="replace").strip()

@@ -26,6 +26,7 @@ from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.starting import updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.probes.ports import in_use
+from workers.volume.folders import filling
 
 APPEAR_TRIES = 100
 APPEAR_PAUSE_S = 0.05
@@ -115,7 +116,8 @@ class Launch:
                 self._renew(container)
             else:
                 self._demand_image(container)
-                self._prepare(container)
+                with filling(self._request.mounts):
+                    self._prepare(container)
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
             self._record(container)

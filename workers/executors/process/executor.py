@@ -19,6 +19,7 @@ from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import Piece
 from deployments.outside import Command, Terminal
+from node.workers.stopping import leave_if_stopping
 from workers.browse.here import Files
 from workers.browse.here import request as files_request
 from workers.executors.base import (
@@ -319,12 +320,13 @@ class ProcessExecutor(Defaults):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     return False
+                leave_if_stopping()
                 if handle is None:
                     time.sleep(_PAUSE_S)
                 else:
                     poll = select.poll()
                     poll.register(handle, select.POLLIN)
-                    poll.poll(left * 1000)
+                    poll.poll(min(left, _ASK_S) * 1000)
             return True
         finally:
             if handle is not None:

@@ -14,6 +14,8 @@ from functools import cache
 import redis
 from django.conf import settings
 
+from node.workers.stopping import leave_if_stopping, pause
+
 PREFIX = "dms-pipe"
 LAPSE_S = 15
 RENEW_S = 3.0
@@ -46,7 +48,7 @@ class Pipe:
         while client().llen(self.key) >= MESSAGES_MAX:
             if not wanted():
                 raise Broken
-            time.sleep(PAUSE_S)
+            pause(PAUSE_S)
         with client().pipeline(transaction=False) as together:
             together.rpush(self.key, kind.encode() + data)
             together.expire(self.key, 4 * LAPSE_S)
@@ -54,6 +56,7 @@ class Pipe:
 
     def take(self, timeout_s: float = WAIT_S) -> Message | None:
         """Return the next message; None when there is none in time."""
+        leave_if_stopping()
         found = client().blpop([self.key], timeout=timeout_s)
         if found is None:
             return None

@@ -30,6 +30,7 @@ from deployments.services.advance import CLEAN_UP, PREPARE, deployment_advance
 from deployments.services.stop import ADVANCE, stop_ask
 from node.machine.services import ledger
 from node.models import Node
+from node.workers.claims import resign
 from tests.unit.deployments import world
 from tests.unit.workers.crash.engine import FakeEngine, Machine
 from tests.unit.workers.crash.points import Clock, Happened, Memory
@@ -240,6 +241,7 @@ class Site:
         """A new process: of the worker, which forgets the claims before it, or of another one."""
         self.engine.meanwhile.clear()
         if leases_dropped:
+            resign()
             drop_leases(self.node.pk)
 
     def tell(self, key: str, what: str) -> None:

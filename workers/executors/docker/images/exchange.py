@@ -8,14 +8,18 @@ from __future__ import annotations
 
 import json
 import socket
+import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
 from typing import Any
 from urllib.parse import urlencode
 
 import requests
+from docker.errors import APIError, NotFound
 
+from node.workers.stopping import leave_if_stopping
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import connected
 from workers.executors.docker.streams import pumping
@@ -60,7 +64,7 @@ def asked(
     """Yield the JSON objects of the engine's answer as they arrive, until it ends or `stopped()` is true.
 
     An answer with an error is one object with the members `error` and `status`. A broken connection raises
-    requests.ConnectionError.
+    requests.ConnectionError, and a worker that is stopping Interrupted.
     """
     version = engine.client().api_version
     connection = _Connection(engine.address)
@@ -84,8 +88,30 @@ def asked(
         finally:
             connection.close()
 
-    for arrived in pumping(documents(), stopped, connection.end):
+    def over() -> bool:
+        leave_if_stopping()
+        return stopped()
+
+    for arrived in pumping(documents(), over, connection.end):
         yield from arrived
+
+
+def awaited(engine: Engine, path: str, *, within_s: float, **params: str) -> dict[str, Any]:
+    """Post a request whose answer comes when a container has ended, and return it. Raise the SDK's exceptions.
+
+    Unlike the SDK's own methods, this does not keep a worker that is stopping.
+    """
+    until = time.monotonic() + within_s
+    answers = list(asked(engine, "POST", path, params=params, stopped=lambda: time.monotonic() > until))
+    answer = answers[-1] if answers else {}
+    if "error" in answer:
+        response = requests.Response()
+        response.status_code = answer["status"]
+        kind = NotFound if response.status_code == HTTPStatus.NOT_FOUND else APIError
+        raise kind(answer["error"], response=response, explanation=answer["error"])
+    if not answers and time.monotonic() > until:
+        raise requests.Timeout(f"no answer within {within_s:g} s")
+    return answer
 
 
 def _message(body: bytes) -> str:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 from docker.errors import NotFound
 
 from deployments.ensemble.members.container import UNNAMED
+from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -98,12 +99,13 @@ def _copy(
 
     def chunks() -> Iterator[bytes]:
         for chunk in content:
+            leave_if_stopping()
             alive()
             yield chunk
 
     # The archive's first entry is the folder itself, so the volume gets its owner and rights, too.
     bind = {"Type": "bind", "Source": str(mount.source), "Target": f"/{FOLDER}/{facts['name']}"}
-    with _unstarted(engine, container, bind) as writer:
+    with _unstarted(engine, container, bind) as writer, closing(content):
         client.put_archive(writer, f"/{FOLDER}", chunks())
 
 

@@ -1,0 +1,40 @@
+"""Locks on files that exist only while somebody holds them. The kernel frees a lock when its process ends."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO
+
+
+@contextmanager
+def locked_if_free(path: Path) -> Iterator[bool]:
+    """Hold the lock of a file if it is free, and delete the file afterwards."""
+    file = lock_take(path)
+    if file is None:
+        yield False
+        return
+    with file:
+        try:
+            yield True
+        finally:
+            path.unlink(missing_ok=True)
+
+
+def lock_take(path: Path) -> IO[bytes] | None:
+    """Return the file, created if need be, with its lock; None if somebody else has the lock."""
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    while True:
+        file = path.open("ab")
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            file.close()
+            return None
+        with suppress(FileNotFoundError):  # the holder before has deleted it since it was opened
+            if os.path.samestat(os.fstat(file.fileno()), path.stat()):
+                return file
+        file.close()

@@ -1,0 +1,203 @@
+"""Workers that are processes fight over claims: `python -m tests.integration.claim_race ROUNDS`.
+
+A process of its own, so that it can run on any database: DATABASE_URL or DMS_HOME say which.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import signal
+import sys
+from collections.abc import Callable
+from datetime import timedelta
+from multiprocessing.process import BaseProcess
+
+import django
+import psutil
+import pytest
+from django.db import connections
+from django.utils import timezone
+
+if __name__ == "__main__":
+    django.setup()
+
+from capabilities.rules.refusal import Refusal
+from deployments.allocation.services import lifecycle
+from deployments.models import Allocation, Share
+from deployments.remote.services import conversation
+from deployments.services.advance import deployment_advance
+from dmsweb.database.schema import migrate_if_needed
+from node.models import Node
+from node.outside import OUTSIDE
+from node.workers.claims import a_worker_has_ended
+from node.workers.stopping import Interrupted
+from tests.integration.docker_rig import wait_for
+from tests.unit.deployments import world
+from workers.runtime.alone import alone
+
+FORKS = multiprocessing.get_context("fork")
+WORKERS = 4
+WAIT_S = 30
+LATER = timedelta(hours=1)
+
+
+def worker(work: Callable[[], object]) -> BaseProcess:
+    connections.close_all()
+    process = FORKS.Process(target=work, daemon=True)
+    process.start()
+    return process
+
+
+def paused(work: Callable[[Callable[[], None]], None]) -> BaseProcess:
+    """Return a worker that has stopped where `work` calls its argument."""
+    process = worker(lambda: work(lambda: os.kill(os.getpid(), signal.SIGSTOP)))
+    wait_for(lambda: psutil.Process(process.pid).status() == psutil.STATUS_STOPPED, "the pause", WAIT_S)
+    return process
+
+
+def ends_well(process: BaseProcess) -> None:
+    assert process.pid
+    os.kill(process.pid, signal.SIGCONT)
+    process.join(WAIT_S)
+    assert process.exitcode == 0
+
+
+def due(node: Node) -> Allocation:
+    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    deployment_advance(deployment.pk)
+    return deployment.allocations.get()
+
+
+def share_of(row: Allocation) -> Share:
+    return Share.objects.create(deployment=row.deployment, site="did:key:zOther", epoch=1, nodes={})
+
+
+def one_of_many_gets_the_claim(node: Node) -> None:
+    row, together, winners = due(node), FORKS.Barrier(WORKERS), FORKS.Value("i", 0)
+
+    def race() -> None:
+        together.wait(WAIT_S)
+        if lifecycle.claim(row.pk, now=timezone.now(), lease_s=600):
+            with winners.get_lock():
+                winners.value += 1
+
+    for process in [worker(race) for _ in range(WORKERS)]:
+        ends_well(process)
+    assert winners.value == 1
+
+
+def a_paused_holder_of_an_allocation_changes_nothing(node: Node) -> None:
+    row = due(node)
+
+    def late(pause: Callable[[], None]) -> None:
+        mine = lifecycle.claim(row.pk, now=timezone.now(), lease_s=60)
+        assert mine
+        pause()
+        with pytest.raises(Interrupted):
+            lifecycle.renew(mine, "of the first")
+        assert not lifecycle.allocation_started(mine, priv_addr="", started_at=None)
+        assert not lifecycle.allocation_ended(mine, lifecycle.Ending("start_failed"))
+        lifecycle.let_go(mine, progress="of the first")
+
+    first = paused(late)
+    second = lifecycle.claim(row.pk, now=timezone.now() + LATER, lease_s=60)
+    assert second
+    before = Allocation.objects.values().get(pk=row.pk)
+    ends_well(first)
+    assert Allocation.objects.values().get(pk=row.pk) == before
+    assert lifecycle.allocation_started(second, priv_addr="", started_at=None)
+
+
+def a_paused_holder_of_a_share_changes_nothing(node: Node) -> None:
+    share = share_of(due(node))
+    message = conversation.Message(conversation.COMMIT, {})
+
+    def late(pause: Callable[[], None]) -> None:
+        mine = conversation.share_claim(share.pk, timezone.now())
+        assert mine
+        pause()
+        conversation.share_unreached(mine, message, "silent", timezone.now())
+        with pytest.raises(Interrupted):
+            conversation.share_answered(mine, message, {"Ports": {}}, timezone.now())
+        with pytest.raises(Interrupted):
+            conversation.share_refused(mine, message, Refusal("full", "no room"), timezone.now())
+        mine.release()
+
+    first = paused(late)
+    assert conversation.share_claim(share.pk, timezone.now() + LATER)
+    before = Share.objects.values().get(pk=share.pk)
+    ends_well(first)
+    assert Share.objects.values().get(pk=share.pk) == before
+
+
+def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
+    def holder() -> tuple[BaseProcess, Callable[[], list[bool]]]:
+        row = due(node)
+        share = share_of(row)
+
+        def hold(pause: Callable[[], None]) -> None:
+            assert lifecycle.claim(row.pk, now=timezone.now(), lease_s=600)
+            assert conversation.share_claim(share.pk, timezone.now())
+            pause()
+
+        rows = Allocation.objects.filter(pk=row.pk), Share.objects.filter(pk=share.pk)
+        return paused(hold), lambda: [one.get().lease_until is not None for one in rows]
+
+    a_worker_has_ended()  # those of the rounds before
+    (living, of_living), (killed, of_killed) = holder(), holder()
+    assert not a_worker_has_ended()
+    killed.kill()
+    killed.join(WAIT_S)
+    assert [a_worker_has_ended(), a_worker_has_ended()] == [True, False]
+    lifecycle.drop_leases(node.pk)
+    assert (of_living(), of_killed()) == ([True, True], [False, False])
+    ends_well(living)
+
+
+def work_for_one_key_is_repeated_by_the_worker_that_has_it() -> None:
+    runs, pauses = FORKS.Value("i", 0), list[Callable[[], None]]()
+
+    @alone
+    def work(key: str) -> None:
+        runs.value += 1
+        if pauses:
+            pauses.pop()()
+
+    def slow(pause: Callable[[], None]) -> None:
+        pauses.append(pause)
+        work("one")
+
+    first = paused(slow)
+    work("one")
+    work("one")
+    assert runs.value == 1
+    work("another")
+    assert runs.value == 2
+    ends_well(first)
+    assert runs.value == 3
+    killed = paused(slow)
+    killed.kill()
+    killed.join(WAIT_S)
+    work("one")
+    assert runs.value == 5
+
+
+def main(rounds: int) -> None:
+    migrate_if_needed(lambda text: None)
+    OUTSIDE.probe = None
+    node = world.make_node(cpu_centicores=10_000, ram_bytes=1 << 40, disk_bytes=1 << 40)
+    try:
+        for _ in range(rounds):
+            one_of_many_gets_the_claim(node)
+        a_paused_holder_of_an_allocation_changes_nothing(node)
+        a_paused_holder_of_a_share_changes_nothing(node)
+        only_the_claims_of_an_ended_worker_are_dropped(node)
+        work_for_one_key_is_repeated_by_the_worker_that_has_it()
+    finally:
+        for process in FORKS.active_children():
+            process.kill()  # a paused one would not hear another signal
+
+
+if __name__ == "__main__":
+    main(int(sys.argv[1]))

@@ -1,0 +1,182 @@
+"""Work that waits for another machine leaves when its worker stops, counts no failure, and is due at once."""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.key.rules.did import did_of
+from capabilities.key.rules.keys import PrivateKey
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.models import Share
+from deployments.remote.services.shares import shares_due
+from node.actors import actor
+from node.actors.rules.mailbox import Mailbox
+from node.capability import benchmark
+from node.models import BenchmarkRun, Outgoing, Peer
+from node.outside import OUTSIDE
+from node.peers.services import outgoing
+from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
+from tests.unit.deployments import world
+from tests.unit.node.machines import StillProbe
+from workers.files.downloads import downloaded
+from workers.files.store import Store
+from workers.files.web import ALLOWED_VARIABLE
+from workers.probes import benchmark as probes
+from workers.tasks import sites
+from workers.volume.folders import filling, mounts, set_aside, used_bytes
+
+WAIT_S = 30
+
+
+@pytest.fixture(autouse=True)
+def next_worker() -> Iterator[None]:
+    actor.stop()  # it has the key of another test's node
+    yield
+    STOPPING.clear()
+    actor.stop()
+
+
+@contextmanager
+def silent_server(says: bytes = b"", heard: Callable[[], None] = lambda: None) -> Iterator[str]:
+    """Give the address of a server that falls silent after `says`. The worker is then told to stop."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(WAIT_S)
+        over = threading.Event()
+
+        def serve() -> None:
+            with server.accept()[0] as link:
+                link.recv(65_536)
+                link.sendall(says)
+                heard()
+                begin_stopping()
+                over.wait(WAIT_S)
+
+        thread = threading.Thread(target=serve)
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.getsockname()[1]}"
+            assert thread.is_alive(), "the work waited until the server gave up"
+        finally:
+            over.set()
+            thread.join()
+
+
+def site_at(address: str) -> Peer:
+    return Peer.objects.create(did=did_of(PrivateKey.generate().public), addresses=[address])
+
+
+@pytest.mark.django_db(databases=["default", "nonces"])
+def test_a_share_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, share_ask_timeout_s=2 * WAIT_S))
+    deployment = world.submit(
+        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    )
+    with silent_server() as address:
+        peer = site_at(address)
+        share = Share.objects.create(
+            deployment=deployment, site=peer.did, epoch=1, nodes={}, state="reverting"
+        )
+        sites.step(share.pk)
+    share.refresh_from_db()
+    assert (share.tries, share.trouble, list(shares_due(timezone.now()))) == (0, "", [share.pk])
+    assert Peer.objects.get().state == peer.state
+
+
+@pytest.mark.django_db(databases=["default", "nonces"])
+def test_a_message_to_a_silent_site_waits_without_an_attempt() -> None:
+    world.make_node()
+    with silent_server() as address:
+        peer, never = site_at(address), timezone.now().replace(year=2100, day=1)
+        Outgoing.objects.create(peer=peer, key="one", behavior="/public/status", payload={}, expires_at=never)
+        with pytest.raises(Interrupted):
+            outgoing.deliver(peer)
+    assert (Outgoing.objects.get().attempts, outgoing.due(timezone.now())) == (0, [peer])
+
+
+@pytest.mark.parametrize("length", [b"Content-Length: 8\r\n", b""])
+def test_half_a_download_stays_a_part(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, length: bytes) -> None:
+    monkeypatch.setenv(ALLOWED_VARIABLE, "127.0.0.1")
+    store, checksum = Store(tmp_path), f"sha256:{hashlib.sha256(b'all of it').hexdigest()}"
+    begun = threading.Event()
+    with (
+        silent_server(b"HTTP/1.1 200 OK\r\n" + length + b"\r\nall ", lambda: begun.wait(WAIT_S)) as address,
+        pytest.raises(Interrupted),
+    ):
+        downloaded(store, address, checksum, demand=lambda size: begun.set())
+    assert sorted(path.suffix for path in store.web.iterdir()) == [".lock", ".part"]
+
+
+@pytest.mark.django_db
+def test_a_benchmark_is_wanted_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(StillProbe, "benchmark", lambda _, budget_s: probes.measure(tmp_path, budget_s, 1))
+    node = world.make_node()
+    row = benchmark.ask(node)
+    begin_stopping()
+    with pytest.raises(Interrupted):
+        benchmark.measure(row.pk)
+    assert benchmark.sweep(node, timezone.now()) == row
+
+
+@pytest.mark.django_db
+def test_a_benchmark_that_was_given_up_stores_no_figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    def paused(probe: StillProbe, budget_s: float) -> dict[str, Any]:
+        benchmark.sweep(node, timezone.now().replace(year=2100, day=1))
+        return {}
+
+    monkeypatch.setattr(OUTSIDE, "probe", StillProbe())
+    monkeypatch.setattr(StillProbe, "benchmark", paused)
+    node = world.make_node()
+    benchmark.measure(benchmark.ask(node).pk)
+    assert BenchmarkRun.objects.get().status == "failed"
+
+
+def test_a_walk_of_a_volume_leaves(tmp_path: Path) -> None:
+    begin_stopping()
+    with pytest.raises(Interrupted):
+        used_bytes(tmp_path)
+
+
+def test_a_volume_with_half_of_its_first_files_is_still_new(tmp_path: Path) -> None:
+    def mount() -> Any:
+        return mounts(
+            [{"src": "data", "mount_destination": "/data"}], home=tmp_path, owner_did="a", allowances=()
+        )[0]
+
+    def interrupted() -> None:
+        with filling([mount()]):
+            (mount().source / "half").touch()
+            raise Interrupted
+
+    with pytest.raises(Interrupted):
+        interrupted()
+    assert mount().new
+    with filling([mount()]):
+        (mount().source / "rest").touch()
+    assert not mount().new
+    folder = mount().source
+    set_aside(tmp_path, folder.parent.name, "data", "old")
+    with pytest.raises(Interrupted):
+        interrupted()
+    set_aside(tmp_path, folder.parent.name, "data", "older")
+    assert sorted(path.name for path in folder.parent.iterdir()) == ["old", "older"]
+
+
+def test_a_message_whose_handler_leaves_is_refused_for_now() -> None:
+    mailbox = Mailbox(8, 1)
+    begin_stopping()
+    with pytest.raises(Refusal, match="stopping") as refused:
+        mailbox.put(leave_if_stopping).result(WAIT_S)
+    mailbox.stop()
+    assert refused.value.status == 503

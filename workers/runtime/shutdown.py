@@ -1,0 +1,94 @@
+"""Ends a worker within seconds, although Celery waits for its running tasks.
+
+The tasks get the signal of `node.workers.stopping` and leave. If one does not come back, the process ends without it.
+"""
+
+from __future__ import annotations
+
+import faulthandler
+import logging
+import os
+import signal
+import sys
+import threading
+from types import FrameType
+from typing import Any
+
+import billiard
+import celery
+from celery import bootsteps
+from celery.signals import worker_ready, worker_shutting_down
+
+from capabilities.rules.numbers import NUMBERS
+from node.workers.stopping import STOPPING, Interrupted, begin_stopping, leave_if_stopping
+
+logger = logging.getLogger(__name__)
+# For freeing the claims after `worker_stop_s`.
+LAST_S = 3.0
+
+
+class Task(celery.Task):  # type: ignore[type-arg]
+    """The class of all tasks. One that is interrupted has not failed: its row is still due."""
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Any:
+        """Run the task, unless the worker is stopping."""
+        try:
+            leave_if_stopping()
+            return super().__call__(*args, **kwargs)
+        except Interrupted:
+            logger.info("%s%r is left to another worker", self.name, args)
+            return None
+
+
+@worker_shutting_down.connect
+def stop_soon(**_: Any) -> None:
+    """Tell the tasks to leave, and limit the time that they have for it."""
+    if STOPPING.is_set():
+        return
+    begin_stopping()
+    backstop = threading.Timer(NUMBERS.worker_stop_s, _end_now)
+    backstop.name, backstop.daemon = "backstop", True
+    backstop.start()
+    # The database may hang, too. This needs neither a lock nor the interpreter, and writes where each thread waits.
+    faulthandler.dump_traceback_later(NUMBERS.worker_stop_s + LAST_S, exit=True, file=sys.__stderr__ or 2)
+
+
+class Leaving(bootsteps.StartStopStep):
+    """Notices the stops that come without a signal, such as `celery control shutdown`."""
+
+    def close(self, worker: Any) -> None:
+        """Celery closes every step before it waits for the pool."""
+        stop_soon()
+
+
+@worker_ready.connect
+def notice_quit(**_: Any) -> None:
+    """Let the tasks leave at SIGQUIT, too. Celery's handler waits for them before it sends `worker_shutting_down`."""
+    celerys = signal.getsignal(signal.SIGQUIT)
+
+    def handle(number: int, frame: FrameType | None) -> None:
+        stop_soon()
+        if callable(celerys):
+            celerys(number, frame)
+
+    signal.signal(signal.SIGQUIT, handle)
+
+
+def _end_now() -> None:
+    """End the process and its beat. The claims are freed first, so that the next worker need not look for them."""
+    # Imported here, because Celery loads the class of its tasks before Django has its models.
+    from deployments.allocation.services.lifecycle import drop_leases
+    from node.selectors import local_ids
+    from node.workers.claims import resign
+
+    try:
+        for child in billiard.active_children():
+            if child.pid:
+                os.kill(child.pid, signal.SIGKILL)
+        logger.warning(
+            "the worker ends now: some of its work did not leave within %g s", NUMBERS.worker_stop_s
+        )
+        resign()
+        drop_leases(local_ids()[0])
+    finally:
+        os._exit(0)
