@@ -68,6 +68,7 @@ class Numbers(BidNumbers):
     ready_check_timeout_s: float = 2.0
     cache_timeout_s: float = 1.0  # after so long without an answer of Redis, a process counts alone
     cache_retry_s: float = 3.0  # and after so long it asks again
+    supply_lease_s: float = 10.0  # what a killed process held of a supply returns within so long
     # Nonces are kept longer than envelopes are valid, because a clock that is set back could make these valid again.
     nonce_kept_after_s: float = 600.0
     audit_request_max_bytes: int = 16_384

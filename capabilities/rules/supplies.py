@@ -6,11 +6,9 @@ many hold their whole part at once. The rule needs no setting for each person, a
 
 from __future__ import annotations
 
-import threading
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterator
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -58,7 +56,7 @@ class Holdings:
 class Supply:
     """A supply whose size is the number called `setting`. `what` is its plural, and the rest is for its refusal.
 
-    `take` and `held` count in this process. For what the database counts, there is `demand`.
+    `demand` is for what the database counts. `capabilities.limits.supplies` counts what processes hold.
     """
 
     what: str
@@ -67,54 +65,20 @@ class Supply:
     hint: str
     status: int = 429
     shown: Callable[[int], str] = str
-    _holdings: Holdings = field(default_factory=Holdings)
-    _changed: threading.Condition = field(default_factory=threading.Condition)
 
     @property
     def total(self) -> int:
         """The size of the supply."""
         return int(getattr(NUMBERS, self.setting))
 
-    @property
-    def used(self) -> int:
-        """How many are taken in this process."""
-        return self._holdings.of(())
-
     def demand(self, *, own: int, used: int, wanted: int = 1) -> None:
         """Raise Refusal unless a holder who has `own` may have more. `used` is what all have together."""
         limit = part(self.total, used - own)
         if own + wanted > limit:
-            raise self._refusal(own, limit)
+            raise self.refusal(own, limit)
 
-    def take(self, holder: Holder, wait_s: float = 0.0) -> Release:
-        """Take one, and return the function that gives it back; a second call of that does nothing.
-
-        Raise Refusal if the holder still has their whole part after `wait_s`.
-        """
-        with self._changed:
-            if not self._changed.wait_for(lambda: self._holdings.has_room(holder, self.total), wait_s):
-                raise self._refusal(self._holdings.of(holder), self._holdings.limit(holder, self.total))
-            self._holdings.add(holder)
-        holding = [holder]
-
-        def release() -> None:
-            with self._changed:
-                if holding:
-                    self._holdings.add(holding.pop(), -1)
-                    self._changed.notify_all()
-
-        return release
-
-    @contextmanager
-    def held(self, holder: Holder, wait_s: float = 0.0) -> Iterator[None]:
-        """Hold one for the time of a block; see `take`."""
-        release = self.take(holder, wait_s)
-        try:
-            yield
-        finally:
-            release()
-
-    def _refusal(self, own: int, limit: int) -> Refusal:
+    def refusal(self, own: int, limit: int) -> Refusal:
+        """Return the refusal for a holder who has `own` and may have `limit`."""
         variable = f"DMS_{self.setting.upper()}"
         detail = (
             f"{self.what}: you have {self.shown(own)}, and your part is {self.shown(limit)}. The site has "

@@ -6,11 +6,11 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from capabilities.rules.supplies import Supply
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.rules.repository import Repository
@@ -24,7 +24,7 @@ from node.selectors import host_node
 
 # The kind of the lines about results on a timeline.
 RESULTS = "results"
-FETCHES = Supply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
+FETCHES = SharedSupply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
 
 
 def store_of(owner: Identity) -> FileStore:

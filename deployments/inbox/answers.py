@@ -12,9 +12,9 @@ from typing import Any
 
 from django.db.models import OuterRef, QuerySet, Subquery
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from deployments.allocation.rules import health
 from deployments.allocation.selectors import FIELDS
 from deployments.logs.rules.cursor import Cursor, pack
@@ -23,7 +23,7 @@ from deployments.outside import OUTSIDE
 from deployments.remote import messages
 
 # Each request that waits occupies one of the mailbox's few workers, so their number is limited.
-WAITS = Supply("requests that wait for log lines", "stream_waits_at_once", "busy", "ask again")
+WAITS = SharedSupply("requests that wait for log lines", "stream_waits_at_once", "busy", "ask again")
 
 
 def log_part(allocation: Allocation, request: messages.LogPartRequest) -> messages.LogPart:

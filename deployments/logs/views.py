@@ -16,9 +16,10 @@ from django.db import connections
 from django.http import HttpResponse, HttpResponseBase
 from django.utils import timezone
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Release, Supply
+from capabilities.rules.supplies import Release
 from capabilities.services import authorize
 from deployments.logs.rules import frames
 from deployments.logs.rules.query import LogQuery, download, from_params
@@ -33,13 +34,15 @@ AT_ONCE_BYTES = 1 << 20
 GZIP_WINDOW = 31
 _UNSAFE = re.compile(r"[^A-Za-z0-9._-]+")
 
-FOLLOWERS = Supply(
+FOLLOWERS = SharedSupply(
     "followed logs",
     "log_followers_max",
     "too_many_followers",
     "read the log without follow, or try again later",
 )
-DOWNLOADS = Supply("downloads", "downloads_at_once", "too_many_downloads", "try again when one has ended")
+DOWNLOADS = SharedSupply(
+    "downloads", "downloads_at_once", "too_many_downloads", "try again when one has ended"
+)
 
 
 def answer(allocation: Allocation, identity: Identity, params: Mapping[str, str]) -> HttpResponseBase:

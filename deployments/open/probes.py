@@ -12,7 +12,10 @@ import threading
 from collections.abc import Iterable
 from contextlib import closing, suppress
 
+from django.core.cache import cache
+
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.times import DAY_S
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
 from node.pages.live import changed
@@ -23,9 +26,9 @@ ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnectio
 SAYS = b"HTTP/"
 # Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
 TRANSIENT = frozenset(("port_closed", "no_answer", "unreachable", "node_away"))
-KNOWN_MAX = 10_000
-# Allocation, attempt and port.
-Key = tuple[str, str, int]
+KNOWN_S = 7 * DAY_S
+# One process asks a port. If it is killed, another may begin after so long.
+ASKING, ASKING_S = "asking", 30
 
 
 class Answer(asyncio.Protocol):
@@ -54,54 +57,54 @@ class Answer(asyncio.Protocol):
 
 
 class Probes:
-    """The results of this process, and the loop that gets them."""
+    """The loop in which this process probes. The results are in the cache, so that all processes show the same."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._known: dict[Key, bool] = {}
-        self._asking: set[Key] = set()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def http_ports(self, allocations: Iterable[Allocation]) -> dict[str, list[int]]:
         """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others."""
-        found: dict[str, list[int]] = {}
-        for row in allocations:
-            if row.status != Allocation.Status.RUNNING or row.type != "service":
-                continue
-            ports = [int(port) for port in row.exposed.split()]
-            found[row.pk] = [port for port in ports if self._look((row.pk, row.execution_id, port), row)]
+        rows = [
+            row for row in allocations if row.status == Allocation.Status.RUNNING and row.type == "service"
+        ]
+        ports = {
+            f"probe:{row.pk}:{row.execution_id}:{port}": (row, port)
+            for row in rows
+            for port in map(int, row.exposed.split())
+            if port not in NEVER_HTTP
+        }
+        known = cache.get_many(ports) if ports else {}
+        found: dict[str, list[int]] = {row.pk: [] for row in rows}
+        for key, (row, port) in ports.items():
+            if known.get(key) is True:
+                found[row.pk].append(port)
+            elif key not in known and cache.add(key, ASKING, ASKING_S):
+                asyncio.run_coroutine_threadsafe(_ask(key, row, port), self._running_loop())
         return found
 
-    def _look(self, key: Key, row: Allocation) -> bool:
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
         with self._lock:
-            if key[2] in NEVER_HTTP or key in self._known or key in self._asking:
-                return self._known.get(key, False)
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 threading.Thread(target=self._loop.run_forever, name="port-probes", daemon=True).start()
-            self._asking.add(key)
-            asyncio.run_coroutine_threadsafe(self._ask(key, row.deployment_id), self._loop)
-        return False
+            return self._loop
 
-    async def _ask(self, key: Key, deployment: str) -> None:
-        speaks: bool | None = None
-        pause_s = 0.5
-        try:
-            async with asyncio.timeout(NUMBERS.probe_s):
-                while (speaks := await _speaks_http(key[0], key[2])) is None:
-                    await asyncio.sleep(pause_s)
-                    pause_s = min(2 * pause_s, 10.0)
-        except TimeoutError:
-            pass
-        finally:
-            with self._lock:
-                self._asking.discard(key)
-                if speaks is not None:
-                    while len(self._known) >= KNOWN_MAX:
-                        del self._known[next(iter(self._known))]
-                    self._known[key] = speaks
-        if speaks:
-            await asyncio.to_thread(changed, f"deployment.{deployment}")
+
+async def _ask(key: str, row: Allocation, port: int) -> None:
+    pause_s = 0.5
+    try:
+        async with asyncio.timeout(NUMBERS.probe_s):
+            while (speaks := await _speaks_http(row.pk, port)) is None:
+                await asyncio.to_thread(cache.touch, key, ASKING_S)
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, 10.0)
+    except TimeoutError:
+        await asyncio.to_thread(cache.delete, key)
+        return
+    await asyncio.to_thread(cache.set, key, speaks, KNOWN_S)
+    if speaks:
+        await asyncio.to_thread(changed, f"deployment.{row.deployment_id}")
 
 
 async def _speaks_http(allocation: str, port: int) -> bool | None:

@@ -11,17 +11,17 @@ from datetime import timedelta
 
 from django.core import signing
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from deployments.models import Allocation
 from deployments.remote.services.routing import path_at
 from deployments.sharing.checks import allocation_refused
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
-CONNECTIONS = Supply(
+CONNECTIONS = SharedSupply(
     "connections to ports", "open_connections_max", "too_many_connections", "close some of them"
 )
 

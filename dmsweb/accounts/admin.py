@@ -25,7 +25,7 @@ from capabilities.people.models import (
     TeamMembership,
 )
 from capabilities.people.rules import description_of
-from dmsweb.accounts.models import ApiToken, LoginLink, PersonInvitation, User
+from dmsweb.accounts.models import ApiToken, DeviceLogin, LoginLink, PersonInvitation, User
 from node.admin import invoke_told
 
 admin.site.site_header = "dmsweb"
@@ -79,6 +79,14 @@ class LoginLinkAdmin(ReadOnlyAdmin):
     list_display = ["user", "created_at", "expires_at", "used_at"]
     list_select_related = ["user"]
     exclude = ["digest"]
+
+
+@admin.register(DeviceLogin)
+class DeviceLoginAdmin(ReadOnlyAdmin):
+    """Logins of command lines that wait. Their codes are not shown."""
+
+    list_display = ["name", "address", "expires_at"]
+    fields = ["name", "address", "expires_at"]
 
 
 @admin.register(PersonInvitation)

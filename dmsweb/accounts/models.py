@@ -43,6 +43,20 @@ class LoginLink(models.Model):
         return f"login link of {self.user} until {self.expires_at:%Y-%m-%d %H:%M}"
 
 
+class DeviceLogin(models.Model):
+    """The login of a command line: it waits, a person confirms it, and the command line's claim deletes it."""
+
+    code = models.CharField(max_length=9, unique=True)
+    challenge = models.CharField(max_length=64, db_index=True)
+    name = models.CharField(max_length=60, help_text="The name that the computer gave itself.")
+    address = models.CharField(max_length=64)
+    expires_at = models.DateTimeField()
+    sealed_token = models.BinaryField(null=True)
+
+    def __str__(self) -> str:
+        return f"login of {self.name} until {self.expires_at:%Y-%m-%d %H:%M}"
+
+
 class PersonInvitation(Recorded):
     """A single-use link that creates one account with a role. The row stores only its SHA-256."""
 

@@ -15,6 +15,7 @@ RULES: list[Rule] = [
         moment="expires_at",
         kept_s=DAY_S,
     ),
+    Aged(model="accounts.DeviceLogin", why="deleted when it has expired", moment="expires_at", kept_s=0.0),
     Aged(
         model="accounts.PersonInvitation",
         why="deleted some time after it has expired",

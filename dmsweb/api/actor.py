@@ -18,8 +18,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.actor import local_actor
 from node.actors.invocation import receive
+from node.actors.patience import Patience
 from node.actors.rules.envelope import Envelope
-from node.actors.rules.limits import Patience
 from node.peers.services.broadcasts import gathered
 
 PATIENCE = Patience(NUMBERS.refusals_per_s, NUMBERS.refusals_burst)

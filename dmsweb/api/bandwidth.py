@@ -5,14 +5,14 @@ from __future__ import annotations
 import json
 from typing import Any
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from dmsweb.api.limits import Application, Receive, Scope, Send, in_time
 from node.actors.rules.limits import address_key
 
 PATH = "/api/v1/actor/width"
-MEASUREMENTS = Supply("measurements", "widths_at_once", "rate_limit_exceeded", "try again soon")
+MEASUREMENTS = SharedSupply("measurements", "widths_at_once", "rate_limit_exceeded", "try again soon")
 
 
 class Widths:
@@ -28,7 +28,7 @@ class Widths:
             await self._application(scope, receive, send)
             return
         try:
-            with MEASUREMENTS.held((address_key((scope.get("client") or ("",))[0]),)):
+            with await MEASUREMENTS.aheld((address_key((scope.get("client") or ("",))[0]),)):
                 count = await in_time(_count(receive), self._within_s)
         except Refusal as refusal:
             await _said(send, refusal.status, refusal.problem(), b"application/problem+json")

@@ -26,9 +26,9 @@ from rest_framework.exceptions import NotAuthenticated
 from rest_framework.request import Request
 
 from capabilities.caller import address_of, identity_of, source_of
+from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from deployments.files.rules.bundle import ASKED_MAX
 from deployments.files.rules.entries import PART_BYTES
 from deployments.files.services import store_of
@@ -48,7 +48,7 @@ KIND = b"application/octet-stream"
 THREADS = 8
 # So much of a request goes to a thread at once. To wake one for each part costs as much as storing the part.
 BATCH_BYTES = 8 * PART_BYTES
-UPLOADS = Supply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
+UPLOADS = SharedSupply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
 
 
 class Uploads:
@@ -79,7 +79,7 @@ class Uploads:
         try:
             who, store = await loop.run_in_executor(self._threads, _allowed, scope)
             names: list[str] = []
-            with UPLOADS.held((who.identity.pk,)):
+            with await UPLOADS.aheld((who.identity.pk,)):
                 async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
                     async for batch in _batches(parts(heard)):
                         names += await loop.run_in_executor(self._threads, store.add_all, batch)

@@ -100,7 +100,7 @@ class Request:
         client = self.scope.get("client") or ("", 0)
         headers = to_service(self.headers, client=client[0], scheme=self.scheme)
         work = carry if self.socket else exchange
-        with CONNECTIONS.held(target.holder(client[0])):
+        with await CONNECTIONS.aheld(target.holder(client[0])):
             await work(target, self.scope, headers, self.receive, self.send, GATE.watched(key))
 
     async def _own(self) -> None:

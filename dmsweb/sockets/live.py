@@ -10,11 +10,11 @@ from typing import Any
 from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
 
+from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from capabilities.services import sees_all
 from deployments.bids.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
@@ -23,7 +23,7 @@ from dmsweb.sockets.watch import Watched
 from node.selectors import nodes_visible_to
 
 logger = logging.getLogger(__name__)
-PAGES = Supply("pages with live updates", "live_sockets_max", "too_many_pages", "close some of them")
+PAGES = SharedSupply("pages with live updates", "live_sockets_max", "too_many_pages", "close some of them")
 
 
 def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
@@ -70,7 +70,7 @@ class LiveConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             await self.close()
             return
         try:
-            self.held.enter_context(PAGES.held((who.identity.pk,)))
+            self.held.enter_context(await PAGES.aheld((who.identity.pk,)))
         except Refusal as refusal:
             logger.warning("%s: %s", who.identity, refusal.detail)
             await self.close()

@@ -66,7 +66,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         self.watch(who, look)
         try:
-            release = FOLLOWERS.take((who.identity.pk,))
+            release = await FOLLOWERS.atake((who.identity.pk,))
         except Refusal as refusal:
             await self.send_json({"end": True, "problem": refusal.told})
             await self.close(REFUSED_BUSY)

@@ -53,7 +53,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
                 self.ticket = self.given_ticket()
                 if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                     raise refusal
-                held.enter_context(CONNECTIONS.held(await self.holder()))
+                held.enter_context(await CONNECTIONS.aheld(await self.holder()))
                 streams = await self._connected()
             except Refusal as refusal:
                 await self.send(text_data=json.dumps({"error": refusal.problem()}))

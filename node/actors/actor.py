@@ -38,11 +38,12 @@ from capabilities.rules.times import NS, moment_of
 from capabilities.services import identity_for_peer
 from node.actors import nonces
 from node.actors.dispatch import LIMITER, not_authorized, record, run, unknown
+from node.actors.patience import Caller, Patience
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.envelope import Envelope, Payload, compose
 from node.actors.rules.handle import EMPTY, Handle
 from node.actors.rules.inboxes import REPLY_TO, Replies, routed
-from node.actors.rules.limits import PUBLIC, Caller, Patience, address_key, rate_limit_exceeded
+from node.actors.rules.limits import PUBLIC, address_key, rate_limit_exceeded
 from node.actors.rules.mailbox import Mailbox
 from node.cap.shown import Shown
 from node.logger.rules import context

@@ -17,9 +17,9 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.services import authorize, forget, is_root
 from node.actors.actor import local_actor
 from node.actors.dispatch import find, not_authorized, record, run
+from node.actors.patience import Patience
 from node.actors.registry import Call
 from node.actors.rules.envelope import Envelope
-from node.actors.rules.limits import Patience
 from node.actors.rules.message import Message
 from node.logger.rules import context
 from node.models import Node

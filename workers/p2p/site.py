@@ -15,8 +15,8 @@ from capabilities.key.rules.keys import KeyFault
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.invocation import receive
+from node.actors.patience import Patience
 from node.actors.rules.envelope import Envelope
-from node.actors.rules.limits import Patience
 from node.peers.services import network, peers, revocations
 from workers.p2p.loop.outside import Said, Wanted
 

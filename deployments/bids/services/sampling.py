@@ -10,6 +10,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any
 
+from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.sampling import Tally, Wave, entitled
@@ -19,12 +20,11 @@ from node.actors.actor import local_actor
 from node.actors.rules.handle import EMPTY
 from node.models import Peer
 from node.network.admission import DEPLOYMENT
-from node.network.buckets import Bucket
 from node.outside import OUTSIDE
 from node.peers.services.host import host_up
 
 # Other sites drop messages of an author who publishes more than this.
-_OWN = Bucket(NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
+_OWN = SharedBuckets("bid-waves", NUMBERS.gossip_author_per_s, NUMBERS.gossip_author_burst)
 
 
 def request_key(ensemble_id: str, nonce: int) -> str:
@@ -45,7 +45,7 @@ def open_names(request: BidRequest) -> list[str]:
 def wave_publish(request: BidRequest, wave: Wave, now: datetime) -> bool:
     """Publish a wave of a bid request by gossip; return False if that is not possible now."""
     names = set(open_names(request))
-    if not names or OUTSIDE.network is None or not host_up() or not _OWN.take(now.timestamp()):
+    if not names or OUTSIDE.network is None or not host_up() or _OWN.spend(needs=1) is None:
         return False
     listed = [item for item in request.request["Request"] if item["V1"]["NodeID"] in names]
     payload = request.request | {"Request": listed, "Sample": wave.document()}

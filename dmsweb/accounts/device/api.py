@@ -12,7 +12,7 @@ from rest_framework.views import APIView
 
 from capabilities.caller import address_of
 from capabilities.rules.numbers import NUMBERS
-from dmsweb.accounts.device.services import LOGINS
+from dmsweb.accounts.device.services import device_begin, device_claim
 
 NAME_MAX = 60
 
@@ -64,7 +64,7 @@ class LoginBeginView(DeviceView):
         """Return a code, which a person confirms on the page."""
         given = LoginBeginSerializer(data=request.data)
         given.is_valid(raise_exception=True)
-        code = LOGINS.begin(
+        code = device_begin(
             given.validated_data["Challenge"], given.validated_data["Name"], address_of(request)
         )
         page = request.build_absolute_uri(reverse("device"))
@@ -84,4 +84,4 @@ class LoginClaimView(DeviceView):
         """Return the API token once. It is empty while nobody has confirmed the login."""
         given = LoginClaimSerializer(data=request.data)
         given.is_valid(raise_exception=True)
-        return Response({"Token": LOGINS.claim(given.validated_data["Secret"]) or ""})
+        return Response({"Token": device_claim(given.validated_data["Secret"]) or ""})

@@ -2,9 +2,6 @@
 
 The command line sends the hash of a secret and gets the code. Once a person has confirmed the code, it exchanges the
 secret for the API token. So neither a link nor a page contains the token.
-
-Waiting logins are in the memory of the web process: whoever begins one has no account here yet, and a restart only
-means to begin again.
 """
 
 from __future__ import annotations
@@ -12,14 +9,17 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-import threading
-import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from datetime import timedelta
 
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from capabilities.key import custody
+from capabilities.limits.locks import locked
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
+from dmsweb.accounts.models import DeviceLogin
 from node.actors.rules.limits import address_key
 
 # Without vowels a code is no word, and no two of these letters look alike.
@@ -34,70 +34,69 @@ WAITING = Supply(
 )
 
 
-@dataclass(slots=True)
-class Waiting:
-    """A login that has begun. `token` is empty until a person confirms it."""
-
-    challenge: str
-    name: str
-    address: str
-    until: float
-    token: str = ""
-
-
-@dataclass(slots=True)
-class Logins:
-    """All waiting logins by their codes."""
-
-    clock: Callable[[], float] = time.monotonic
-    _waiting: dict[str, Waiting] = field(default_factory=dict)
-    _lock: threading.Lock = field(default_factory=threading.Lock)
-
-    def begin(self, challenge: str, name: str, address: str) -> str:
-        """Remember a login and return its code; raise Refusal if the challenge is wrong or too many wait."""
-        if not CHALLENGE.fullmatch(challenge):
-            raise Refusal(
-                "invalid_request", "Challenge must be the SHA-256 of the secret, as 64 hex digits", status=422
-            )
-        now, address = self.clock(), address_key(address)
-        with self._lock:
-            self._waiting = {code: one for code, one in self._waiting.items() if one.until > now}
-            own = sum(one.address == address for one in self._waiting.values())
-            WAITING.demand(own=own, used=len(self._waiting))
-            letters = "".join(secrets.choice(LETTERS) for _ in range(2 * GROUP))
-            code = f"{letters[:GROUP]}-{letters[GROUP:]}"
-            self._waiting[code] = Waiting(challenge, name, address, now + NUMBERS.device_login_wait_s)
-        return code
-
-    def waiting(self, code: str) -> Waiting:
-        """Return the login of a code, typed in any way; raise Refusal if none waits with it."""
-        letters = "".join(letter for letter in code.upper() if letter.isalpha())
-        one = self._waiting.get(f"{letters[:GROUP]}-{letters[GROUP:]}")
-        if one is None or one.until <= self.clock() or one.token:
-            raise Refusal(
-                "unknown_code",
-                "no login waits with this code",
-                status=404,
-                hint="type the code that the command line shows; it changes with each login",
-            )
-        return one
-
-    def claim(self, secret: str) -> str | None:
-        """Return the token of the login with this secret, once; None while nobody has confirmed it."""
-        challenge = hashlib.sha256(secret.encode()).hexdigest()
-        with self._lock:
-            found = ((code, one) for code, one in self._waiting.items() if one.challenge == challenge)
-            code, one = next(found, ("", None))
-            if one is None or one.until <= self.clock():
-                raise Refusal(
-                    "login_expired",
-                    "this login has expired, or its token was already fetched",
-                    status=410,
-                    hint="begin again",
-                )
-            if one.token:
-                del self._waiting[code]
-            return one.token or None
+def device_begin(challenge: str, name: str, address: str) -> str:
+    """Store a login and return its code; raise Refusal if the challenge is wrong or too many wait."""
+    if not CHALLENGE.fullmatch(challenge):
+        raise Refusal(
+            "invalid_request", "Challenge must be the SHA-256 of the secret, as 64 hex digits", status=422
+        )
+    now, address = timezone.now(), address_key(address)
+    with locked(WAITING.setting):
+        WAITING.demand(own=_valid().filter(address=address).count(), used=_valid().count())
+        # Strangers begin logins, so their rows do not wait for the retention.
+        DeviceLogin.objects.filter(expires_at__lte=now).delete()
+        return DeviceLogin.objects.create(
+            code=_code("".join(secrets.choice(LETTERS) for _ in range(2 * GROUP))),
+            challenge=challenge,
+            name=name,
+            address=address,
+            expires_at=now + timedelta(seconds=NUMBERS.device_login_wait_s),
+        ).code
 
 
-LOGINS = Logins()
+def device_waiting(code: str) -> DeviceLogin:
+    """Return the login of a code, typed in any way; raise Refusal if none waits with it."""
+    letters = "".join(letter for letter in code.upper() if letter.isalpha())
+    login = _valid().filter(code=_code(letters), sealed_token=None).first()
+    if login is None:
+        raise _unknown_code()
+    return login
+
+
+def device_confirm(login: DeviceLogin, token: str) -> None:
+    """Keep the API token for the command line; raise Refusal if somebody has confirmed the login meanwhile."""
+    sealed = custody.seal_secret(token.encode())
+    if not _valid().filter(pk=login.pk, sealed_token=None).update(sealed_token=sealed):
+        raise _unknown_code()
+
+
+def device_claim(secret: str) -> str | None:
+    """Return the token of the login with this secret, once; None while nobody has confirmed it."""
+    login = _valid().filter(challenge=hashlib.sha256(secret.encode()).hexdigest()).order_by("pk").first()
+    if login is not None and login.sealed_token is None:
+        return None
+    if login is None or not login.sealed_token or not login.delete()[0]:
+        raise Refusal(
+            "login_expired",
+            "this login has expired, or its token was already fetched",
+            status=410,
+            hint="begin again",
+        )
+    return custody.unseal_secret(bytes(login.sealed_token)).decode()
+
+
+def _valid() -> QuerySet[DeviceLogin]:
+    return DeviceLogin.objects.filter(expires_at__gt=timezone.now())
+
+
+def _code(letters: str) -> str:
+    return f"{letters[:GROUP]}-{letters[GROUP:]}"
+
+
+def _unknown_code() -> Refusal:
+    return Refusal(
+        "unknown_code",
+        "no login waits with this code",
+        status=404,
+        hint="type the code that the command line shows; it changes with each login",
+    )

@@ -9,7 +9,7 @@ from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_http_methods
 
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.device.services import LOGINS
+from dmsweb.accounts.device.services import device_confirm, device_waiting
 from node.pages.requests import demand, invoke
 
 NEW = "/dms/token/new"
@@ -24,15 +24,15 @@ def device(request: HttpRequest) -> HttpResponse:
     code, refusal, waiting = request.POST.get("code", ""), None, None
     if request.method == "POST":
         try:
-            waiting = LOGINS.waiting(code)
+            waiting = device_waiting(code)
             if "confirm" in request.POST:
-                waiting.token = invoke(request, NEW, {"Name": f"dms on {waiting.name}"})["Token"]
+                device_confirm(waiting, invoke(request, NEW, {"Name": f"dms on {waiting.name}"})["Token"])
         except Refusal as error:
             refusal = error
     context = {
         "code": code,
         "refusal": refusal,
         "computer": waiting.name if waiting else "",
-        "done": bool(waiting and waiting.token),
+        "done": "confirm" in request.POST and refusal is None,
     }
     return render(request, "pages/device.html", context, status=refusal.status if refusal else 200)

@@ -9,13 +9,15 @@ shorter queue, so that a single attempt still gets in while others try by the hu
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, MutableMapping
 from typing import Any
 
+from capabilities.limits.buckets import SharedBuckets
 from capabilities.rules.numbers import NUMBERS, Numbers
 from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, in_time
-from node.actors.rules.limits import Patience
+from node.actors.rules.limits import address_key
 
 MINUTE_S = 60.0
 # The part of the places that an address cannot take once it has used up its own share.
@@ -24,33 +26,37 @@ REDIRECTS = range(300, 400)
 
 
 class Places:
-    """The site's queue of password checks, and the time at which the next check may begin. Not thread-safe.
+    """The site's queue of password checks, for one event loop.
 
-    `password_checks_at_once` attempts run or wait; one begins every 1 / `password_checks_per_s` seconds.
+    `password_checks_at_once` attempts run or wait; one begins every 1 / `password_checks_per_s` seconds. The pace and
+    the attempts of each address count for all processes. An attempt that finds the queue full does not ask the cache.
     """
 
-    def __init__(self, numbers: Numbers = NUMBERS, clock: Callable[[], float] = time.monotonic) -> None:
-        self._most, self._per_s, self._clock = (
-            numbers.password_checks_at_once,
-            numbers.password_checks_per_s,
-            clock,
-        )
-        self._share = numbers.password_checks_of_address
-        self._addresses = Patience(1 / MINUTE_S, self._share, clock)
+    def __init__(self, numbers: Numbers = NUMBERS, clock: Callable[[], float] = time.time) -> None:
+        self._most = numbers.password_checks_at_once
+        # Each attempt that waits, in any process, has spent a token in advance.
+        self._pace = SharedBuckets("passwords", numbers.password_checks_per_s, 1, clock)
+        self._addresses = SharedBuckets("attempts", 1 / MINUTE_S, numbers.password_checks_of_address, clock)
         self._taken = 0
-        self._next = clock()
+        self._turn = asyncio.Lock()
 
-    def take(self, address: str) -> float | None:
+    async def take(self, address: str) -> float | None:
         """Take a place; return the seconds until the attempt may begin, or None if there is no place."""
-        used = min(1.0, 1 - self._addresses.left(address) / self._share)
-        if self._taken >= self._most * (1 - KEPT * used):
-            return None
-        self._addresses.refused(address)
-        self._taken += 1
-        now = self._clock()
-        begin = max(now, self._next)
-        self._next = begin + 1 / self._per_s
-        return begin - now
+        key = address_key(address)
+        async with self._turn:
+            used = min(1.0, 1 - self._addresses.left(key) / self._addresses.burst)
+            places = math.ceil(self._most * (1 - KEPT * used))
+            if self._taken >= places or self._pace.left() < 1 - places:
+                return None
+            wait_s = await asyncio.to_thread(self._queue, key, places)
+            self._taken += wait_s is not None
+            return wait_s
+
+    def _queue(self, key: str, places: int) -> float | None:
+        wait_s = self._pace.spend(needs=1 - places)
+        if wait_s is not None:
+            self._addresses.spend(key)
+        return wait_s
 
     def leave(self) -> None:
         """Give the place back."""
@@ -85,7 +91,7 @@ class PasswordGate:
         body = await in_time(body_of(receive), self._body_s)
         if body is None:
             return
-        wait_s = self._places.take(str((scope.get("client") or ("",))[0]))
+        wait_s = await self._places.take(str((scope.get("client") or ("",))[0]))
         if wait_s is None:
             headers, body = self._answer()
             await send({"type": "http.response.start", "status": 429, "headers": headers})

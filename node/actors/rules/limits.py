@@ -1,23 +1,18 @@
-"""Limits on invocations: how many run at once, and how many refusals one address may cause.
+"""Limits on invocations: how many run at once in this process, and the key under which an address is counted.
 
 Only broadcasts and behaviors under `/public/` are limited. `allow` is an early check that counts nothing. `acquire`
 counts; its limit is slightly higher, so that messages that are already queued get through.
-
-Refusals are limited because each costs a signature check and a row of the audit log, and the sender needs no account.
 """
 
 from __future__ import annotations
 
 import threading
-import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from http import HTTPStatus
 from ipaddress import IPv6Address, ip_address, ip_network
 
 from capabilities.rules.refusal import Refusal
-from node.network.buckets import Bucket
 
 PUBLIC = "/public/"
 
@@ -126,7 +121,6 @@ class Limiter:
         return None
 
 
-ADDRESSES_MAX = 4096
 # A customer of an internet provider usually has an IPv6 network of this size.
 PREFIX = 64
 
@@ -141,69 +135,3 @@ def address_key(address: str) -> str:
     if isinstance(found, IPv6Address):
         return str(ip_network((found, PREFIX), strict=False))
     return str(found)
-
-
-class Patience:
-    """A bucket for each address: `burst` refusals at once, `per_s` more each second. Safe between threads."""
-
-    def __init__(self, per_s: float, burst: float, clock: Callable[[], float] = time.monotonic) -> None:
-        self._per_s, self._burst, self._clock = per_s, burst, clock
-        self._lock = threading.Lock()
-        self._buckets: dict[str, Bucket] = {}
-
-    def left(self, address: str) -> float:
-        """Return how many refusals the address may still cause."""
-        with self._lock:
-            return self._left(address_key(address))
-
-    def check(self, address: str) -> None:
-        """Raise Refusal `too_many_refusals`, with the time to wait, when the address has caused too many."""
-        key = address_key(address)
-        with self._lock:
-            left = self._left(key)
-        if left < 1:
-            wait_s = max(1, int((1 - left) / self._per_s + 0.999))
-            raise Refusal(
-                "too_many_refusals",
-                f"too many messages from {key} have been refused",
-                status=429,
-                hint=f"wait {wait_s} s; the earlier refusals said what was missing",
-                retry_after_s=wait_s,
-            )
-
-    def refused(self, address: str) -> None:
-        """Count one refusal."""
-        key = address_key(address)
-        with self._lock:
-            self._buckets.setdefault(key, Bucket(self._per_s, self._burst)).spend(self._clock())
-            if len(self._buckets) > ADDRESSES_MAX:
-                # The fullest bucket belongs to the address with the fewest refusals.
-                del self._buckets[max(self._buckets, key=self._left)]
-
-    def _left(self, key: str) -> float:
-        bucket = self._buckets.get(key)
-        return self._burst if bucket is None else bucket.left(self._clock())
-
-
-@dataclass(frozen=True, slots=True)
-class Caller:
-    """The address of a sender. `with caller:` counts a refusal raised in the block, unless it is a fault of this
-    site."""
-
-    address: str
-    patience: Patience | None = None
-
-    def check(self) -> None:
-        """Raise Refusal `too_many_refusals` when the address has caused too many."""
-        if self.patience is not None:
-            self.patience.check(self.address)
-
-    def __enter__(self) -> None:
-        """Enter the block."""
-
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
-        """Count the refusal that ended the block, if one did."""
-        if self.patience is None or not isinstance(error, Refusal):
-            return
-        if error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
-            self.patience.refused(self.address)

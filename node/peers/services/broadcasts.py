@@ -9,10 +9,10 @@ from functools import partial
 from typing import Any
 
 from capabilities.anchor.contexts import context_of
+from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Supply
 from capabilities.rules.times import NS
 from capabilities.selectors import site_context
 from node.actors.actor import local_actor
@@ -87,7 +87,7 @@ def _heard(to: Destination, question: Envelope, carried: tuple[bytes, str, float
 
 # While a broadcast waits for replies, messages to its reply path reach no other behavior. So it must be a user's own.
 REPLIES = ("/public/user/", "/private/user/")
-WAITING = Supply(
+WAITING = SharedSupply(
     "broadcasts that wait for replies", "broadcasts_at_once", "busy", "try again soon", status=503
 )
 

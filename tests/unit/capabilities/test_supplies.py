@@ -3,25 +3,16 @@
 from __future__ import annotations
 
 import random
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
-from capabilities.rules.supplies import Holder, Holdings, Supply
+from capabilities.rules.supplies import Holder, Holdings
 
 
 def fill(holdings: Holdings, holder: Holder, total: int) -> int:
     while holdings.has_room(holder, total):
         holdings.add(holder)
     return holdings.of(holder)
-
-
-@pytest.fixture
-def supply(monkeypatch: pytest.MonkeyPatch) -> Supply:
-    monkeypatch.setitem(NUMBERS.__dict__, "log_followers_max", 2)
-    return Supply("followed logs", "log_followers_max", "too_many", "close one")
 
 
 def test_each_gets_half_of_what_the_others_leave() -> None:
@@ -47,26 +38,3 @@ def test_all_together_never_hold_more_than_there_is(seed: int) -> None:
             holdings.add(holder)
             held.append(holder)
         assert holdings.of(()) == len(held) <= total
-
-
-def test_a_refusal_names_the_part_and_the_setting(supply: Supply) -> None:
-    with supply.held(("alice",)), pytest.raises(Refusal) as refused:
-        supply.take(("alice",))
-    assert "you have 1, and your part is 1. The site has 2 (DMS_LOG_FOLLOWERS_MAX)" in refused.value.detail
-    assert (refused.value.status, refused.value.hint) == (429, "close one")
-
-
-def test_giving_back_twice_frees_only_one(supply: Supply) -> None:
-    release = supply.take(("alice",))
-    release()
-    supply.take(("alice",))
-    release()
-    with pytest.raises(Refusal):
-        supply.take(("alice",))
-
-
-def test_who_waits_gets_what_is_given_back(supply: Supply) -> None:
-    with ThreadPoolExecutor(1) as pool:
-        with supply.held(("alice",)):
-            waiting = pool.submit(supply.take, ("alice",), 30)
-        assert waiting.result(10)

@@ -77,3 +77,9 @@ def test_another_protocol_is_asked_once(probed):
     service, ports = probed(b"220 mail\r\n", HTTP)
     wait_for(lambda: ports() or service.closed, what="its answer")
     assert (ports(), service.answers, service.closed) == ([], [HTTP], 1)
+
+
+def test_another_process_shows_the_result_without_asking(probed):
+    _, ports = probed(HTTP)
+    wait_for(ports, what="the button")
+    assert probes.Probes().http_ports([ROW]) == {ROW.pk: [8080]}

@@ -59,7 +59,7 @@ NOT_RECORDED = {
         "visit",
         "webaddress",
     },
-    "accounts": {"loginlink"},
+    "accounts": {"devicelogin", "loginlink"},
 }
 DRAIN = "/dms/node/drain"
 

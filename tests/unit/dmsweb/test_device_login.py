@@ -5,22 +5,16 @@ from __future__ import annotations
 import hashlib
 
 import pytest
+from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from dmsweb.accounts.device.services import Logins
+from dmsweb.accounts.device.services import device_begin, device_claim, device_confirm, device_waiting
+from dmsweb.accounts.models import DeviceLogin
 from dmsweb.accounts.token.services import token_find
 
 SECRET = "a secret of the command line"
 CHALLENGE = hashlib.sha256(SECRET.encode()).hexdigest()
-
-
-@pytest.fixture(autouse=True)
-def nobody_waits(monkeypatch):
-    """Begin each test without waiting logins."""
-    logins = Logins()
-    for module in ("api", "views"):
-        monkeypatch.setattr(f"dmsweb.accounts.device.{module}.LOGINS", logins)
 
 
 def begun(client, name="laptop", challenge=CHALLENGE):
@@ -58,19 +52,28 @@ def test_a_wrong_code_or_challenge_says_what_is_right(people, client):
     assert (status, "64 hex digits" in problem["detail"]) == (422, True)
 
 
-def test_logins_end_and_are_bounded():
-    now = [0.0]
-    logins = Logins(clock=lambda: now[0])
-    code = logins.begin(CHALLENGE, "laptop", "192.0.2.1")
-    assert logins.waiting(code).name == "laptop"
-    for number in range(1, NUMBERS.device_logins_max // 2):
-        logins.begin(f"{number:064x}", "another", "192.0.2.1")
-    with pytest.raises(Refusal, match="DMS_DEVICE_LOGINS_MAX"):
-        logins.begin("0" * 64, "one too many", "192.0.2.1")
-    assert logins.begin("0" * 64, "of another address", "192.0.2.2")
-    now[0] = NUMBERS.device_login_wait_s
+def test_only_the_first_of_two_confirmations_counts_and_its_token_is_sealed(people):
+    code = device_begin(CHALLENGE, "laptop", "192.0.2.1")
+    first, second = device_waiting(code), device_waiting(code)
+    device_confirm(first, "the first token")
     with pytest.raises(Refusal, match="no login waits"):
-        logins.waiting(code)
+        device_confirm(second, "the second token")
+    assert b"token" not in bytes(DeviceLogin.objects.get().sealed_token)
+    assert device_claim(SECRET) == "the first token"
+
+
+def test_logins_end_and_are_bounded(db, monkeypatch):
+    monkeypatch.setitem(NUMBERS.__dict__, "device_logins_max", 4)
+    code = device_begin(CHALLENGE, "laptop", "192.0.2.1")
+    assert device_waiting(code).name == "laptop"
+    device_begin("1" * 64, "another", "192.0.2.1")
+    with pytest.raises(Refusal, match="DMS_DEVICE_LOGINS_MAX"):
+        device_begin("0" * 64, "one too many", "192.0.2.1")
+    assert device_begin("0" * 64, "of another address", "192.0.2.2")
+    DeviceLogin.objects.update(expires_at=timezone.now())
+    with pytest.raises(Refusal, match="no login waits"):
+        device_waiting(code)
     with pytest.raises(Refusal, match="expired"):
-        logins.claim(SECRET)
-    assert logins.begin("0" * 64, "again", "192.0.2.1")
+        device_claim(SECRET)
+    assert device_begin("0" * 64, "again", "192.0.2.1")
+    assert DeviceLogin.objects.count() == 1

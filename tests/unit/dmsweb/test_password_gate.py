@@ -67,22 +67,22 @@ def gate_for(application, numbers=QUICK):
     return PasswordGate(application, checks=middleware.checks, answer=middleware.answer, numbers=numbers)
 
 
-def test_they_begin_one_after_the_other(clock):
+async def test_they_begin_one_after_the_other(clock):
     places = Places(replace(NUMBERS, password_checks_per_s=4.0), clock)
-    assert [places.take(f"192.0.2.{number}") for number in range(3)] == [0.0, 0.25, 0.5]
+    assert [await places.take(f"192.0.2.{number}") for number in range(3)] == [0.0, 0.25, 0.5]
     clock.now += 10
-    assert places.take("192.0.2.9") == 0.0
+    assert await places.take("192.0.2.9") == 0.0
 
 
-def test_no_more_are_inside_than_there_are_places(clock):
+async def test_no_more_are_inside_than_there_are_places(clock):
     places = Places(clock=clock)
-    taken = [places.take(f"192.0.2.{number}") for number in range(NUMBERS.password_checks_at_once + 3)]
+    taken = [await places.take(f"192.0.2.{number}") for number in range(NUMBERS.password_checks_at_once + 3)]
     assert [wait is None for wait in taken] == [False] * NUMBERS.password_checks_at_once + [True] * 3
     places.leave()
-    assert places.take("198.51.100.1") is not None
+    assert await places.take("198.51.100.1") is not None
 
 
-def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
+async def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
     places = Places(clock=clock)
     crowd = [f"192.0.2.{number}" for number in range(50)]
     leaves: list[float] = []
@@ -91,22 +91,31 @@ def test_who_has_not_tried_finds_a_place_among_many_who_have(clock):
         while leaves and leaves[0] <= clock.now:
             places.leave()
             leaves.pop(0)
-        wait = places.take(crowd[turn % 50])
+        wait = await places.take(crowd[turn % 50])
         if wait is not None:
             leaves.append(clock.now + wait + 0.3)
         if turn > 700 and turn % 150 == 0:
-            wait = places.take(f"198.51.100.{turn // 150}")
+            wait = await places.take(f"198.51.100.{turn // 150}")
             assert wait is not None
             assert wait <= NUMBERS.password_checks_at_once / NUMBERS.password_checks_per_s
             leaves.append(clock.now + wait + 0.3)
             leaves.sort()
 
 
-def test_one_address_alone_does_not_take_all_places(clock):
+async def test_one_address_alone_does_not_take_all_places(clock):
     places = Places(clock=clock)
-    taken = [places.take("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
+    taken = [await places.take("192.0.2.1") for _ in range(NUMBERS.password_checks_at_once)]
     assert taken.count(None) >= NUMBERS.password_checks_at_once / 2
-    assert places.take("192.0.2.2") is not None
+    assert await places.take("192.0.2.2") is not None
+
+
+async def test_two_processes_share_the_pace_and_the_queue(clock):
+    both = [
+        Places(replace(NUMBERS, password_checks_per_s=4.0, password_checks_at_once=3), clock)
+        for _ in range(2)
+    ]
+    waits = [await both[number % 2].take(f"192.0.2.{number}") for number in range(6)]
+    assert waits == [0.0, 0.25, 0.5, 0.75, None, None]
 
 
 def test_the_excess_is_answered_without_asking_anything():

@@ -19,8 +19,9 @@ from capabilities.token.rules.tokens import TokenList
 from node.actors import actor
 from node.actors.dispatch import LIMITER
 from node.actors.invocation import receive
+from node.actors.patience import Patience
 from node.actors.rules.handle import Handle
-from node.actors.rules.limits import Limits, Patience
+from node.actors.rules.limits import Limits
 from node.actors.rules.mailbox import Mailbox
 from tests.unit.node.doorway import DAY_NS, NS, Sender, content, house
 

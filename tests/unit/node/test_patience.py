@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from django.core.cache import cache
 from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from node.actors.rules.limits import ADDRESSES_MAX, Patience, address_key
+from node.actors.patience import Patience
+from node.actors.rules.limits import address_key
 
 
 class Clock:
@@ -36,18 +38,18 @@ def test_a_network_of_ipv6_is_one_address():
     assert address_key("unix") == "unix"
 
 
-def test_it_remembers_a_bounded_number_of_addresses():
-    patience = Patience(1, 10, Clock())
-    for _ in range(5):
-        patience.refused("192.0.2.1")
-    for number in range(ADDRESSES_MAX + 100):
-        patience.refused(f"host-{number}")
-    assert len(patience._buckets) <= ADDRESSES_MAX + 1
-    assert "192.0.2.1" in patience._buckets
+def test_refusals_at_two_processes_count_together():
+    first, second = Patience(0.5, 4, Clock()), Patience(0.5, 4, Clock())
+    for _ in range(3):
+        first.refused("192.0.2.1")
+    second.refused("192.0.2.1")
+    with pytest.raises(Refusal, match="too many messages"):
+        second.check("192.0.2.1")
 
 
 @given(st.lists(st.floats(0, 100), max_size=50))
 def test_never_more_than_the_burst_and_what_the_time_gives(pauses):
+    cache.clear()
     clock = Clock()
     patience = Patience(2, 5, clock)
     heard = 0

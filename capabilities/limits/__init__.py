@@ -1,0 +1,1 @@
+"""Limits that all processes of a site count together, in Django's cache."""

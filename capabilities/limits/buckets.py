@@ -1,0 +1,52 @@
+"""Token buckets in the cache: all processes together may spend a burst, and then at a steady rate."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+
+from django.core.cache import cache
+
+from capabilities.limits.locks import locked
+from capabilities.rules.cache import Recent
+
+KNOWN_MAX = 4096
+# The tokens in a bucket, and when they were counted.
+Level = tuple[float, float]
+
+
+class SharedBuckets:
+    """A bucket for each key. It begins with `burst` tokens and gains `per_s` each second.
+
+    The cache drops a bucket when it is full again, so made-up keys do not pile up.
+    """
+
+    def __init__(self, name: str, per_s: float, burst: float, clock: Callable[[], float] = time.time) -> None:
+        self._name, self.per_s, self.burst, self._clock = name, per_s, burst, clock
+        self._known: Recent[str, Level] = Recent(KNOWN_MAX)
+
+    def left(self, key: str = "") -> float:
+        """Return how many tokens are left at most. This asks nobody: `spend` learns what other processes spent."""
+        return self._filled(self._known.get(key), self._clock())
+
+    def spend(self, key: str = "", *, needs: float = -math.inf) -> float | None:
+        """Take a token, also in advance, and return in how many seconds it is there.
+
+        Take none and return None if the bucket has fewer tokens than `needs`.
+        """
+        name = f"bucket:{self._name}:{key}"
+        with locked(name):
+            now = self._clock()
+            left = self._filled(cache.get(name), now)
+            if enough := left >= needs:
+                left -= 1
+                cache.set(name, (left, now), math.ceil((self.burst - left) / self.per_s))
+            self._known.put(key, (left, now))
+        return max(0.0, -left / self.per_s) if enough else None
+
+    def _filled(self, level: Level | None, now: float) -> float:
+        # A clock that was set back must not keep a bucket empty.
+        if level is None or now < level[1]:
+            return self.burst
+        return min(self.burst, level[0] + (now - level[1]) * self.per_s)
