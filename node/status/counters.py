@@ -1,11 +1,16 @@
-"""Prometheus counters of this process."""
+"""Prometheus counters. Each process writes its own into files of the home, so that any can answer with the sums."""
 
 from __future__ import annotations
 
+import fcntl
+import itertools
 import os
+from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Final
 
+from django.conf import settings
 from prometheus_client import Counter, Histogram, values
 
 SECONDS: Final = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0)
@@ -14,26 +19,52 @@ FILE_BYTES: Final = 1 << 20
 
 
 def allocate() -> None:
-    """Reserve disk space for the files in which this process counts.
+    """Reserve the files in which this process counts. A fork does so before it counts."""
+    _reserved(os.getpid())
 
-    The library creates them without reserving space and writes through mapped memory. If the disk is full by then,
-    that kills the process. When there is no space now, the process counts in its own memory, and the site's sums
-    leave it out.
+
+@cache
+def _reserved(pid: int) -> int:
+    """Take over the files of a process that has ended, or make new ones, with their disk space. Return their number.
+
+    Files named by pids would pile up with restarts, and processes in different containers can have the same pid. The
+    library reserves no space and writes through mapped memory. If the disk is full by then, that kills the process.
+    When there is no space now, the process counts in its own memory, and the site's sums leave it out.
     """
-    folder = os.environ.get("PROMETHEUS_MULTIPROC_DIR")
-    if not folder:
-        return
-    for kind in ("counter", "histogram"):
-        path = Path(folder, f"{kind}_{os.getpid()}.db")
-        try:
-            with path.open("ab") as file:
-                os.posix_fallocate(file.fileno(), 0, FILE_BYTES)
-        except OSError:
-            path.unlink(missing_ok=True)
-            values.ValueClass = values.MutexValue
+    folder: Path = settings.DMS_HOME.path("run", "metrics")
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(folder)
+        number = next(number for number in itertools.count() if _locked(folder / f"{number}.lock"))
+        for kind in ("counter", "histogram"):
+            _reserve(folder / f"{kind}_{number}.db")
+    except OSError:
+        values.ValueClass = values.MutexValue
+        return -pid
+    return number
 
 
-allocate()
+def _locked(path: Path) -> bool:
+    """Lock a file until this process ends; False if another has."""
+    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    with suppress(BlockingIOError):
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return True
+    os.close(file)
+    return False
+
+
+def _reserve(path: Path) -> None:
+    try:
+        with path.open("ab") as file:
+            os.posix_fallocate(file.fileno(), 0, FILE_BYTES)
+    except OSError:
+        path.unlink(missing_ok=True)
+        raise
+
+
+if _reserved(os.getpid()) >= 0:
+    values.ValueClass = values.MultiProcessValue(lambda: _reserved(os.getpid()))  # type: ignore[no-untyped-call]
 
 INVOCATIONS = Counter("dms_invocations", "Invocations of behaviors by outcome.", ["behavior", "outcome"])
 INVOCATION_SECONDS = Histogram(

@@ -1,8 +1,7 @@
 """Prometheus metrics of the site: the counters of all processes, and gauges read from the rows.
 
-The site's processes share their counters through files (`PROMETHEUS_MULTIPROC_DIR`, which the supervisor sets and
-empties at each start). So any process can answer with the counts of all. Labels come from what the code declares
-(behaviors, tasks, statuses), never from what people write, so their number is bounded.
+The site's processes share their counters through files (`node.status.counters`). Labels come from what the code
+declares (behaviors, tasks, statuses), never from what people write, so their number is bounded.
 """
 
 from __future__ import annotations

@@ -35,7 +35,6 @@ def site_environment(home: Home, bind: str, port: int) -> dict[str, str]:
         "DMS_PORT": str(port),
         "DMS_BIND": bind,
         "DMS_ALLOWED_HOSTS": ",".join(hosts),
-        "PROMETHEUS_MULTIPROC_DIR": str(metrics_folder(home)),
         "DMS_LOG_FORMAT": os.environ.get("DMS_LOG_FORMAT") or "json",
         "PYTHONUNBUFFERED": "1",
         # Otherwise glibc creates a memory arena for each thread, which costs the worker tens of MB.

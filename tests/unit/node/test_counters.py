@@ -1,4 +1,4 @@
-"""Counting survives a disk that has filled."""
+"""The processes of a home count in files, which survive a disk that has filled."""
 
 from __future__ import annotations
 
@@ -6,6 +6,9 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.multiprocess import MultiProcessCollector
 
 COUNT = """
 import os
@@ -16,10 +19,21 @@ INVOCATION_SECONDS.labels("/behavior").observe(1)
 """
 
 
+def count(home: Path) -> Path:
+    subprocess.run([sys.executable, "-c", COUNT], env={**os.environ, "DMS_HOME": str(home)}, check=True)
+    return home / "run" / "metrics"
+
+
+def test_a_process_counts_on_in_the_files_of_one_that_has_ended(tmp_path: Path) -> None:
+    count(tmp_path)
+    folder, sums = count(tmp_path), CollectorRegistry()
+    MultiProcessCollector(sums, str(folder))
+    assert sums.get_sample_value("dms_invocation_seconds_count", {"behavior": "/behavior"}) == 2
+    assert len(list(folder.glob("*.db"))) == 2
+
+
 def test_the_files_of_counters_have_their_room_from_the_start(tmp_path: Path) -> None:
-    environment = {**os.environ, "PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
-    subprocess.run([sys.executable, "-c", COUNT], env=environment, check=True)
-    files = sorted(tmp_path.iterdir())
+    files = sorted(count(tmp_path).glob("*.db"))
     assert [path.name.partition("_")[0] for path in files] == ["counter", "histogram"]
     # A file with holes would need room when it is written, which is not there on a full disk.
     assert all(path.stat().st_blocks * 512 >= path.stat().st_size for path in files)
