@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Any
 from urllib.parse import urljoin, urlsplit
 
@@ -44,6 +45,12 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
     def get_client_ip(self, request: HttpRequest) -> str:
         """Return the client's address as the audit log has it."""
         return address_of(request) or UNKNOWN_ADDRESS
+
+    def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
+        """Count the attempt for its account. The library counts for each Host header, whose port the client chooses."""
+        anywhere = copy(request)
+        anywhere.get_host = lambda: ""  # type: ignore[method-assign]
+        super().pre_authenticate(anywhere, **credentials)
 
     def is_safe_url(self, url: str | None) -> bool:
         """Say whether a page may redirect to `url` (`next=`): only to this site's pages, not to another port."""

@@ -388,3 +388,9 @@ def test_a_session_remembers_an_invitation_without_its_secret(people):
     kept = str(dict(client.session))
     assert PersonInvitation.objects.get().digest in kept
     assert path.split("/")[-2] not in kept
+
+
+def test_wrong_passwords_count_for_the_account_whatever_port_the_client_names(people):
+    for port in range(1, 6):
+        Client(headers={"host": f"testserver:{port}"}).post("/login/", {**BOB, "password": "wrong"})
+    assert Client(headers={"host": "testserver:6"}).post("/login/", BOB).status_code != 302
