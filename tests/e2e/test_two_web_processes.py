@@ -1,0 +1,303 @@
+"""Two web processes on one home and one Redis. Each has its own port, so that a test chooses who answers."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+import redis
+from websockets.exceptions import ConnectionClosed
+from websockets.sync.client import ClientConnection, connect
+from websockets.typing import Origin
+
+from capabilities.rules.numbers import NUMBERS
+from dmsweb.home import Home
+from dmsweb.launch.broker import broker_url
+from dmsweb.sockets.watch import ACCESS_ENDED
+from tests.e2e.conftest import QUICK
+from tests.e2e.working import deploy, ensemble, onboard_when_free, reached, shut_down
+from tests.support.engine import client
+from tests.support.services import free_port, wait_for
+from tests.support.site import ROOT, Site, running_site
+
+LEASE_S = 3
+SMALL = {"DMS_LOG_FOLLOWERS_MAX": "2", "DMS_SUPPLY_LEASE_S": str(LEASE_S)}
+SERVES = "echo hello | tee /tmp/index.html; httpd -f -p 7000 -h /tmp"
+PASSWORD = "correct horse battery"
+WAIT_S = 30
+
+
+@dataclass(frozen=True)
+class Web:
+    """One web process."""
+
+    site: Site
+    url: str
+    pid: int
+
+    def http(self, token: str = "") -> httpx.Client:
+        """Return a client without cookies, and with an API token if one is given."""
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
+        return httpx.Client(base_url=self.url, headers=headers, timeout=60, trust_env=False)
+
+    def ask(self, behavior: str, **payload: Any) -> Any:
+        """Invoke a behavior as the administrator."""
+        with self.http(self.site.token) as http:
+            return http.post(f"/api/v1{behavior}", json=payload).raise_for_status().json()
+
+    def socket(self, path: str, token: str = "") -> ClientConnection:
+        """Open a WebSocket."""
+        headers = {"Authorization": f"Bearer {token or self.site.token}"}
+        address = self.url.replace("http", "ws", 1) + path
+        return connect(address, origin=Origin(self.url), additional_headers=headers, proxy=None)
+
+    @contextmanager
+    def following(self, key: str) -> Iterator[httpx.Response]:
+        """Follow the log of a deployment."""
+        path = f"/api/v1/allocations/{key}_here.one/logs/?follow=true"
+        with self.http(self.site.token) as http, http.stream("GET", path) as answer:
+            yield answer
+
+    def follows(self, key: str) -> bool:
+        """Say whether there is a place for one more follower."""
+        with self.following(key) as answer:
+            return answer.status_code == 200
+
+    def logs_in(self, name: str, password: str) -> bool:
+        """Say whether the password form lets somebody in."""
+        with self.http() as browser:
+            return post(browser, "/login/", username=name, password=password).status_code == 302
+
+    def ready(self) -> bool:
+        """Say whether it answers."""
+        with suppress(httpx.TransportError), self.http() as http:
+            return http.get("/readyz").status_code == 200
+        return False
+
+
+def post(browser: httpx.Client, address: str, **fields: str) -> httpx.Response:
+    """Open a page, and send its form."""
+    browser.get(address)
+    (token,) = [value for name, value in browser.cookies.items() if "csrf" in name]
+    return browser.post(address, data={"csrfmiddlewaretoken": token, **fields})
+
+
+@contextmanager
+def further_web(site: Site) -> Iterator[Web]:
+    """Run plain uvicorn on the site's home."""
+    port = free_port()
+    environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+    environment["DMS_PORT"] = str(site.document["port"])  # it is in the names of the cookies
+    command = [
+        sys.executable,
+        "-m",
+        "uvicorn",
+        "dmsweb.asgi:application",
+        "--port",
+        str(port),
+        "--no-access-log",
+    ]
+    with subprocess.Popen(command, env=environment, cwd=ROOT) as process:
+        try:
+            web = Web(site, f"http://127.0.0.1:{port}", process.pid)
+            wait_for(web.ready, timeout_s=120, what="the further web process")
+            yield web
+        finally:
+            process.kill()
+
+
+def with_password(site: Site, name: str) -> None:
+    """Add a person who has the usual password."""
+    site.cli("user", "add", name, "--password", stdin=PASSWORD)
+
+
+def process_of(site: Site, name: str) -> int:
+    """Return the pid of one of the supervisor's processes."""
+    return next(int(one["pid"]) for one in site.processes if one["name"] == name)
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    client().close()
+    with running_site(QUICK | SMALL) as running:
+        onboard_when_free(running)
+        yield running
+
+
+@pytest.fixture(scope="module")
+def first(site: Site) -> Web:
+    return Web(site, f"http://127.0.0.1:{site.document['port']}", process_of(site, "web"))
+
+
+@pytest.fixture(scope="module")
+def second(site: Site) -> Iterator[Web]:
+    with further_web(site) as web:
+        yield web
+
+
+@pytest.fixture(scope="module")
+def key(site: Site) -> Iterator[str]:
+    """A running service of the administrator."""
+    made = deploy(site, ensemble(SERVES), Name="service")
+    try:
+        reached(site, made, "Running")
+        yield made
+    finally:
+        shut_down(site, made)
+
+
+@contextmanager
+def only_place(web: Web, key: str) -> Iterator[None]:
+    """Hold the administrator's one place among the followers, as soon as an earlier test has given it back."""
+    with ExitStack() as stack:
+        wait_for(lambda: stack.enter_context(web.following(key)).status_code == 200, what="the place")
+        yield
+
+
+def test_a_limit_holds_for_both_together(first: Web, second: Web, key: str) -> None:
+    with only_place(first, key), second.following(key) as refused:
+        assert refused.status_code == 429
+        assert json.loads(refused.read())["setting"] == "DMS_LOG_FOLLOWERS_MAX"
+    wait_for(lambda: second.follows(key), what="the place given back")
+
+
+def test_a_connection_counts_again_after_redis_was_wiped(first: Web, second: Web, key: str) -> None:
+    with only_place(first, key), redis.Redis.from_url(broker_url(Home(first.site.home))) as broker:
+        broker.flushall()
+        wait_for(lambda: broker.keys("*supply:log_followers_max*"), what="the renewal")
+        assert not second.follows(key)
+
+
+def test_the_place_of_a_killed_process_returns(site: Site, first: Web, key: str) -> None:
+    with further_web(site) as third, only_place(third, key):
+        assert not first.follows(key)
+        os.kill(third.pid, signal.SIGKILL)
+        wait_for(lambda: first.follows(key), what="the end of the lease")
+
+
+def test_wrong_passwords_count_together(first: Web, second: Web) -> None:
+    with_password(first.site, "dora")
+    assert second.logs_in("dora", PASSWORD)
+    for web in (first, second, first, second, first):
+        assert not web.logs_in("dora", "wrong")
+    assert not second.logs_in("dora", PASSWORD)
+
+
+def test_a_login_and_that_of_a_command_line_go_on_at_the_other(site: Site, first: Web, second: Web) -> None:
+    link = urlsplit(site.json("user", "login-link", "admin")["login_url"]).path
+    with first.http() as browser, first.http() as laptop:
+        assert post(browser, second.url + link).status_code == 302
+        begin = {"Challenge": hashlib.sha256(b"secret").hexdigest(), "Name": "laptop"}
+        code = laptop.post(f"{second.url}/api/v1/login/begin", json=begin).json()["Code"]
+        assert "is logged in" in post(browser, "/account/device/", code=code, confirm="yes").text
+        claims = [
+            laptop.post(f"{web.url}/api/v1/login/claim", json={"Secret": "secret"}) for web in (second, first)
+        ]
+    assert [claim.status_code for claim in claims] == [200, 410]
+    with first.http(claims[0].json()["Token"]) as http:
+        assert http.get("/api/v1/deployments/").status_code == 200
+
+
+def test_the_parts_of_an_upload_may_reach_both(first: Web, second: Web) -> None:
+    path, kind = "/api/v1/dms/node/deployment/files/add", {"Content-Type": "application/octet-stream"}
+    names = []
+    for web, part in ((first, b"one part"), (second, b"another part")):
+        with web.http(web.site.token) as http:
+            names += http.post(path, content=len(part).to_bytes(4, "big") + part, headers=kind).json()[
+                "Parts"
+            ]
+    for web in (first, second):
+        assert web.ask("/dms/node/deployment/files/missing", Parts=[*names, "0" * 64])["Missing"] == [
+            "0" * 64
+        ]
+
+
+def test_a_terminal_opens_once_at_either(first: Web, second: Web, key: str) -> None:
+    path = first.ask("/dms/node/allocation/exec", EnsembleID=key, Command=["cat", "/tmp/index.html"])["Path"]
+    with second.socket(path) as terminal:
+        assert b"hello" in b"".join(message for message in terminal if isinstance(message, bytes))
+    with first.socket(path) as terminal:
+        assert "ticket_spent" in str(terminal.recv(WAIT_S))
+
+
+def test_tickets_for_a_service_count_at_the_other(site: Site, first: Web, second: Web, key: str) -> None:
+    with second.socket(first.ask("/dms/node/deployment/open", EnsembleID=key, Port=7000)["Path"]) as port:
+        assert "opened" in json.loads(port.recv(WAIT_S))
+    with first.http() as browser:
+        post(browser, urlsplit(site.json("user", "login-link", "admin")["login_url"]).path)
+        page = f"/deployments/{key}/open/one/7000/"
+        entry = urlsplit(browser.get(page).headers["Location"])
+        host = {"Host": entry.netloc}
+        entered = browser.get(f"{second.url}{entry.path}?{entry.query}", headers=host)
+        visit = host | {"Cookie": entered.headers["Set-Cookie"].partition(";")[0]}
+        assert [browser.get(web.url, headers=visit).text for web in (first, second)] == ["hello\n"] * 2
+        post(browser, "/logout/")
+        wait_for(
+            lambda: browser.get(second.url, headers=visit).status_code != 200, what="the end of the visit"
+        )
+
+
+def test_live_pages_at_both_get_an_update_once(site: Site, first: Web, second: Web, key: str) -> None:
+    group = f"deployment.{key}"
+    site.cli("user", "add", "erin", "--role", "viewer")
+    with first.socket("/ws/live/") as one, second.socket("/ws/live/") as other:
+        for page in (one, other):
+            page.send(json.dumps({"subscribe": [group]}))
+            assert json.loads(page.recv(WAIT_S))["subscribed"] == [group]
+        second.ask("/dms/node/deployment/share", ID=key, With="erin", Level="see")
+        for page in (one, other):
+            assert json.loads(page.recv(WAIT_S)) == {"changed": [group]}
+        for page in (one, other):
+            page.send(json.dumps({"subscribe": []}))
+            assert "subscribed" in json.loads(page.recv(WAIT_S))
+
+
+def test_a_revocation_at_one_ends_a_connection_at_the_other(first: Web, second: Web) -> None:
+    first.ask("/dms/user/add", Name="sam", Role="viewer")
+    token = first.ask("/dms/token/new", User="sam", Name="test")
+    with second.socket("/ws/live/", token["Token"]) as page:
+        page.send('{"subscribe": []}')
+        page.recv(WAIT_S)
+        first.ask("/dms/token/revoke", Key=token["Key"], User="sam")
+        # Looking again from time to time would take twice as long.
+        with pytest.raises(ConnectionClosed) as closed:
+            page.recv(NUMBERS.socket_recheck_s / 2)
+    assert closed.value.rcvd is not None
+    assert closed.value.rcvd.code == ACCESS_ENDED
+
+
+def test_either_has_the_metrics_of_both(first: Web, second: Web) -> None:
+    def counted(web: Web) -> float:
+        lines = web.ask("/dms/node/metrics/get")["Text"].splitlines()
+        begins = 'dms_invocations_total{behavior="/dms/user/list"'
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(begins))
+
+    before = counted(first)
+    for web in (first, second):
+        web.ask("/dms/user/list")
+    assert [counted(first), counted(second)] == [before + 2] * 2
+
+
+def test_people_log_in_and_limits_hold_in_each_while_redis_is_silent(
+    site: Site, first: Web, key: str
+) -> None:
+    with_password(first.site, "finn")
+    broker = process_of(site, "redis")
+    os.kill(broker, signal.SIGSTOP)
+    try:
+        assert first.logs_in("finn", PASSWORD)
+        with only_place(first, key):
+            assert not first.follows(key)
+    finally:
+        os.kill(broker, signal.SIGCONT)
