@@ -13,7 +13,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from typing import IO, Any
 from weakref import WeakKeyDictionary
@@ -22,13 +21,13 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.core.handlers.asgi import ASGIHandler
 from django.http import HttpRequest, HttpResponseBase
 
+from capabilities.connections import disconnect
 from deployments.sharing.checks import CheckedStream
+from dmsweb.request_threads import request_thread
 from dmsweb.sockets.access import Entrance, entrance_of
 from dmsweb.sockets.watch import Lapsed, look_at, watched
 
 logger = logging.getLogger(__name__)
-# PostgreSQL accepts only a hundred connections, and each idle thread has one.
-IDLE_MAX = 8
 
 
 class Handler(ASGIHandler):
@@ -36,25 +35,13 @@ class Handler(ASGIHandler):
 
     def __init__(self) -> None:
         super().__init__()
-        self._idle: list[ThreadPoolExecutor] = []
         self._callers: WeakKeyDictionary[HttpResponseBase, Entrance] = WeakKeyDictionary()
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
         """Answer a request, in a thread that no other request uses meanwhile."""
-        thread = self._idle.pop() if self._idle else ThreadPoolExecutor(1, "request")
-        try:
+        with request_thread() as thread:
             async with ThreadSensitiveContext(executor=thread):
                 await self.handle(scope, receive, send)
-        finally:
-            # After a lost connection the view may still run. The thread is free when it gets to this call.
-            thread.submit(self._free, thread)
-
-    def _free(self, thread: ThreadPoolExecutor) -> None:
-        """Keep the thread for the next request, or end it if enough others wait."""
-        if len(self._idle) < IDLE_MAX:
-            self._idle.append(thread)
-        else:
-            thread.shutdown(wait=False)
 
     def create_request(self, scope: Any, body_file: IO[bytes]) -> Any:
         """Give a chunked body its length. Django has stored all of it, but its parsers read none without a length."""
@@ -83,6 +70,7 @@ class Handler(ASGIHandler):
         if isinstance(response, CheckedStream):
             streams.callback(response.close)
             self._callers[response] = entrance_of(request)
+            disconnect()
         return response
 
     async def send_response(self, response: HttpResponseBase, send: Any) -> None:

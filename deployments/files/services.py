@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
+from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
@@ -50,6 +51,7 @@ def fetch(owner: Identity, repository: Repository) -> Fetched:
     demand_room()
     if OUTSIDE.repository is None:
         raise Refusal("files_unavailable", "this process cannot fetch repositories", status=503)
+    disconnect()
     with FETCHES.held((owner.pk,), wait_s=NUMBERS.files_answer_s):
         return OUTSIDE.repository(owner.did, repository)
 

@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 
 from django.core.cache import cache
 
+from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.times import DAY_S
 from deployments.models import Allocation
@@ -104,7 +105,12 @@ async def _ask(key: str, row: Allocation, port: int) -> None:
         return
     await asyncio.to_thread(cache.set, key, speaks, KNOWN_S)
     if speaks:
-        await asyncio.to_thread(changed, f"deployment.{row.deployment_id}")
+        await asyncio.to_thread(_announce, row.deployment_id)
+
+
+def _announce(deployment: str) -> None:
+    changed(f"deployment.{deployment}")
+    disconnect()
 
 
 async def _speaks_http(allocation: str, port: int) -> bool | None:

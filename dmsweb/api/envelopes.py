@@ -11,7 +11,6 @@ import json
 import logging
 import re
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 
 from django.db import close_old_connections
 
@@ -20,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.api import problems
 from dmsweb.api.actor import take
 from dmsweb.api.limits import Application, Receive, Scope, Send, body_of
+from dmsweb.request_threads import in_request_thread
 from node.logger.rules.context import REQUEST_ID, bind
 
 logger = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ class Envelopes:
 
     def __init__(self, application: Application) -> None:
         self._application = application
-        self._threads = ThreadPoolExecutor(THREADS, "envelopes")
+        self._places = asyncio.Semaphore(THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer an envelope, or pass the request on."""
@@ -49,10 +49,8 @@ class Envelopes:
         given = dict(scope["headers"]).get(b"x-request-id", b"").decode("latin-1")
         request_id = given if REQUEST_ID.fullmatch(given) else uuid.uuid4().hex
         address = scope["client"][0] if scope.get("client") else ""
-        loop = asyncio.get_running_loop()
-        status, answer, headers = await loop.run_in_executor(
-            self._threads, _answer, found[1], body, address, request_id
-        )
+        async with self._places:
+            status, answer, headers = await in_request_thread(_answer, found[1], body, address, request_id)
         headers += [(b"x-request-id", request_id.encode()), (b"content-length", b"%d" % len(answer))]
         headers += [(b"x-content-type-options", b"nosniff"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": status, "headers": headers})

@@ -19,13 +19,13 @@ from typing import Any
 from django.contrib.auth.middleware import AuthenticationMiddleware
 from django.contrib.sessions.middleware import SessionMiddleware
 from django.core.handlers.asgi import ASGIRequest
-from django.db import close_old_connections
 from django.http import HttpResponse
 from rest_framework.authentication import SessionAuthentication
 from rest_framework.exceptions import NotAuthenticated
 from rest_framework.request import Request
 
 from capabilities.caller import address_of, identity_of, source_of
+from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -171,7 +171,7 @@ def _allowed(scope: Scope) -> tuple[Entrance, FileStore]:
         )
         return entrance_of(request), store_of(identity)
     finally:
-        close_old_connections()
+        disconnect()
 
 
 async def _answer(send: Send, status: int, document: object, kind: bytes) -> None:

@@ -11,6 +11,7 @@ from django.db import DatabaseError, close_old_connections
 from capabilities.rules.numbers import NUMBERS
 from deployments.open.publishing import domains
 from dmsweb.proxy.rules.hosts import split
+from dmsweb.request_threads import in_request_thread
 
 logger = logging.getLogger(__name__)
 
@@ -27,7 +28,7 @@ class Domains:
         """Return the name of the web address to which a Host header belongs, None if it is of no service."""
         if self._until < time.monotonic():
             if self._reading is None:
-                self._reading = asyncio.ensure_future(asyncio.to_thread(_read))
+                self._reading = asyncio.ensure_future(in_request_thread(_read))
             try:
                 self._names = await asyncio.shield(self._reading)
             except DatabaseError as fault:

@@ -10,7 +10,7 @@ import secrets
 from http import HTTPStatus
 from urllib.parse import parse_qs, quote, urlencode
 
-from asgiref.sync import sync_to_async
+from channels.db import database_sync_to_async
 from django.conf import settings
 from django.template.loader import render_to_string
 
@@ -112,9 +112,7 @@ class Request:
         if made := asked.get("link", [""])[0]:
             await self._check_link(made)
         else:
-            made = await sync_to_async(visit_enter, thread_sensitive=False)(
-                self.name, asked.get("ticket", [""])[0]
-            )
+            made = await database_sync_to_async(visit_enter)(self.name, asked.get("ticket", [""])[0])
         path = asked.get("path", ["/"])[0]
         more = "; Secure" if self.secure else ""
         value = f"{cookie_name(self.secure)}={made}; Path=/; HttpOnly; SameSite=Lax{more}"

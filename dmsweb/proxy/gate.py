@@ -16,9 +16,9 @@ from functools import partial
 
 from channels.layers import get_channel_layer
 from django.conf import settings
-from django.db import close_old_connections
 from django.utils import timezone
 
+from capabilities.connections import disconnect
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -161,7 +161,6 @@ class Gate:
 
 
 def _checked(key: Key) -> Kept:
-    close_old_connections()
     people: list[Identity] = []
     try:
         address = addresses().filter(name=key.name).first()
@@ -198,7 +197,7 @@ def _checked(key: Key) -> Kept:
     except (NotEntered, Refusal) as fault:
         result = fault
     finally:
-        close_old_connections()
+        disconnect()
     return Kept(
         result,
         tuple({one.user_id for one in people if one.user_id}),

@@ -12,9 +12,9 @@ from urllib.parse import parse_qs
 
 from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
-from django.db import close_old_connections
 from django.utils import timezone
 
+from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules.query import LogQuery, from_params
@@ -107,6 +107,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             if OUTSIDE.logs is None:
                 return "this process cannot read logs"
             chunks = OUTSIDE.logs.read(self.allocation, self.query, stopped=self.stopped.is_set)
+            disconnect()
             for chunk in chunks:
                 if self.stopped.is_set() or not self._put(loop, queue, chunk):
                     break
@@ -115,7 +116,7 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
             problem = f"the log cannot be read: {error}"
         finally:
             self._put(loop, queue, None)
-            close_old_connections()
+            disconnect()
         return problem
 
     def _put(

@@ -27,6 +27,7 @@ from django.utils import timezone
 
 from capabilities import selectors
 from capabilities.anchor.rules.context import CapabilityContext, Decision, permits
+from capabilities.connections import disconnect
 from capabilities.key import custody
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
@@ -325,6 +326,8 @@ class Actor:
         )
         # Some messages expire only after hours. No connection waits that long for a handler that is stuck.
         left_s = min((envelope.expires_ns - self._clock()) / NS, NUMBERS.envelope_max_ahead_s)
+        if self.mailbox.waiting > NUMBERS.mailbox_workers:
+            disconnect()
         try:
             return future.result(timeout=max(left_s, 0.0))
         except (FutureTimeout, CancelledError):

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from django.conf import settings
 
+from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import NOTICE, Piece, is_missing
@@ -78,7 +79,10 @@ def live(
     executor = executors(allocation.node.identity.did).get(allocation.executor)
     if executor is None or not allocation.execution_id:
         raise ExecutorError(Cause.GONE, "the allocation has not started yet")
-    yield from covers_of(allocation).hide(executor.pieces(allocation.execution_id, query, stopped))
+    covers = covers_of(allocation)
+    if query.follow:
+        disconnect()
+    yield from covers.hide(executor.pieces(allocation.execution_id, query, stopped))
 
 
 def keep_logs(allocation: Allocation) -> None:

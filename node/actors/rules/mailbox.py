@@ -13,6 +13,7 @@ from capabilities.rules.supplies import Holder, Holdings
 from node.workers.stopping import Interrupted
 
 Result = TypeVar("Result")
+IDLE_S = 10.0
 
 
 def nothing() -> None:
@@ -26,7 +27,7 @@ def _closed() -> Refusal:
 class Mailbox:
     """Holds at most `depth` waiting messages; at most `workers` are handled at once, in order of arrival.
 
-    `after` runs in the worker's thread after each message, and `closing` when the thread ends.
+    `after` runs in the worker's thread after each message, and `closing` when the thread ends or has been idle.
     """
 
     def __init__(
@@ -93,7 +94,11 @@ class Mailbox:
         while True:
             with self._lock:
                 self._idle += 1
-            item = self._waiting.get()
+            try:
+                item = self._waiting.get(timeout=IDLE_S)
+            except queue.Empty:
+                self._closing()
+                item = self._waiting.get()
             with self._lock:
                 self._idle -= 1
                 if item is not None:

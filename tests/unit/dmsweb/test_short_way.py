@@ -12,6 +12,7 @@ from django.db import connections
 from django.test import Client
 
 from dmsweb.api.envelopes import Envelopes
+from dmsweb.request_threads import in_request_thread
 from node.actors.rules.envelope import Envelope
 from tests.unit.node.doorway import Sender, content, house
 
@@ -52,7 +53,7 @@ def short():
         try:
             return asyncio.run(talk())
         finally:
-            made._threads.submit(connections.close_all).result()
+            asyncio.run(in_request_thread(connections.close_all))
 
     return ask
 

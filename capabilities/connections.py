@@ -1,0 +1,11 @@
+"""Each thread has its own connection to the database, and PostgreSQL accepts only a hundred."""
+
+from __future__ import annotations
+
+from django.db import connection
+
+
+def disconnect() -> None:
+    """Close this thread's connection to a database server before a long wait. The next query opens another one."""
+    if connection.vendor != "sqlite" and not connection.in_atomic_block:
+        connection.close()

@@ -1,0 +1,42 @@
+"""The threads that answer requests. A few are kept with their connections to the database, and the others end."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import TypeVar
+
+from django.db import connections
+
+Result = TypeVar("Result")
+# PostgreSQL accepts only a hundred connections, and each idle thread has one.
+IDLE_MAX = 8
+_idle: list[ThreadPoolExecutor] = []
+
+
+@contextmanager
+def request_thread() -> Iterator[ThreadPoolExecutor]:
+    """Give a thread that no other request uses meanwhile."""
+    thread = _idle.pop() if _idle else ThreadPoolExecutor(1, "request")
+    try:
+        yield thread
+    finally:
+        # After a lost connection the view may still run. The thread is free when it gets to this call.
+        thread.submit(_free, thread)
+
+
+async def in_request_thread(work: Callable[..., Result], *arguments: object) -> Result:
+    """Run work that reads the database in such a thread, and return its result."""
+    with request_thread() as thread:
+        return await asyncio.get_running_loop().run_in_executor(thread, work, *arguments)
+
+
+def _free(thread: ThreadPoolExecutor) -> None:
+    """Keep the thread for the next request, or end it if enough others wait."""
+    if len(_idle) < IDLE_MAX:
+        _idle.append(thread)
+    else:
+        connections.close_all()
+        thread.shutdown(wait=False)
