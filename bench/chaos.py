@@ -2,8 +2,9 @@
 
 Tasks, services and their dependencies are submitted while worker, web, Redis and supervisor are killed, Redis is
 wiped and the Docker Engine is killed and restarted. Then it is quiet, and every deployment must be where it belongs.
-`--seed N` makes another run. The figure is the time from the last fault until all is right; the floor is how long a
-deployment takes when nothing is broken.
+`--seed N` makes another run, and DMS_BENCH_PROCESSES=2 one with two web processes and two workers on PostgreSQL. The
+figure is the time from the last fault until all is right; the floor is how long a deployment takes when nothing is
+broken.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -25,7 +27,7 @@ from bench.chaos_plan import Plan, Submission, plan
 from bench.chaos_world import Unreachable, Watcher, World, until
 from bench.result import Result
 from tests.support.own_engine import own_engine
-from tests.support.services import free_port
+from tests.support.services import free_port, postgres_cluster
 
 SEED = 1
 # The bar is for a quiet machine: how long a busy one takes to start 50 containers anew says nothing of what is lost.
@@ -122,8 +124,11 @@ def storm(made: Plan, said: Callable[[str], None]) -> Report:
     folder = Path(tempfile.mkdtemp(prefix="dms-chaos-"))
     try:
         (folder / "engine").mkdir()
-        with own_engine(folder / "engine") as engine:
-            world = World(folder / "home", engine, free_port(), said)
+        database = postgres_cluster() if made.processes > 1 else nullcontext("")
+        with own_engine(folder / "engine") as engine, database as url:
+            settings = dict.fromkeys(("DMS_WEB_PROCESSES", "DMS_WORKER_PROCESSES"), str(made.processes))
+            settings |= {"DATABASE_URL": url} if url else {}
+            world = World(folder / "home", engine, free_port(), said, settings)
             world.up()
             try:
                 world.cli("onboard", "--cpu", "1", "--ram", "4GiB", "--disk", "4GiB", "--no-gpu")
@@ -203,7 +208,8 @@ def _over(world: World) -> bool:
 def run() -> list[Result]:
     """Run one storm with the seed of DMS_BENCH_SEED; what is wrong makes it miss its bar."""
     seed = int(os.environ.get("DMS_BENCH_SEED") or SEED)
-    report = storm(plan(seed), lambda text: print(f"  {text}", file=sys.stderr, flush=True))
+    made = plan(seed, processes=int(os.environ.get("DMS_BENCH_PROCESSES") or 1))
+    report = storm(made, lambda text: print(f"  {text}", file=sys.stderr, flush=True))
     for line in report.lines():
         print(line, file=sys.stderr, flush=True)
     passed = not report.faults and report.settled_s <= BAR_S

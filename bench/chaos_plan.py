@@ -50,13 +50,15 @@ class Plan:
 
     seed: int
     rounds: tuple[Round, ...] = field(default=())
+    # Of the web processes, and of the workers. More than one share a PostgreSQL.
+    processes: int = 1
 
     def submissions(self) -> list[Submission]:
         """Return every submission of every round."""
         return [one for part in self.rounds for one in part.submissions]
 
 
-def plan(seed: int, *, rounds: int = 3, deployments: int = 30) -> Plan:
+def plan(seed: int, *, rounds: int = 3, deployments: int = 30, processes: int = 1) -> Plan:
     """Return the plan: the same for the same arguments, on every machine.
 
     Every process is killed in every round, Redis is wiped, and the engine is ended once: by turns killed and asked to
@@ -65,6 +67,7 @@ def plan(seed: int, *, rounds: int = 3, deployments: int = 30) -> Plan:
     chance = random.Random(seed)
     names = [KINDS[number % len(KINDS)] for number in range(deployments)]
     chance.shuffle(names)
+    further = [f"{kind}-{number}" for kind in ("worker", "web") for number in range(2, processes + 1)]
     made = []
     for number in range(rounds):
         share = names[number::rounds]
@@ -74,10 +77,10 @@ def plan(seed: int, *, rounds: int = 3, deployments: int = 30) -> Plan:
                 key=lambda one: one.at_s,
             )
         )
-        faults = [Injection(_moment(chance), what) for what in (*PROCESSES, WIPE)]
+        faults = [Injection(_moment(chance), what) for what in (*PROCESSES, *further, WIPE)]
         faults.append(Injection(_moment(chance), ENGINE[number % len(ENGINE)], live_restore=number % 2 == 0))
         made.append(Round(submissions, tuple(sorted(faults, key=lambda one: one.at_s))))
-    return Plan(seed, tuple(made))
+    return Plan(seed, tuple(made), processes)
 
 
 def _moment(chance: random.Random) -> float:

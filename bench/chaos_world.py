@@ -39,12 +39,14 @@ class World:
     engine: OwnEngine
     port: int
     said: Callable[[str], None]
+    settings: dict[str, str] = field(default_factory=dict)
     injected: list[str] = field(default_factory=list)
     _supervisor: threading.Lock = field(default_factory=threading.Lock)
 
     def environment(self) -> dict[str, str]:
         """What the site's processes are started with."""
         return os.environ | {
+            **self.settings,
             "DMS_HOME": str(self.home),
             "DOCKER_HOST": self.engine.address,
             # A process that is killed again and again comes back as quickly as the first time.

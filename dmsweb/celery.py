@@ -9,8 +9,11 @@ from typing import Any
 from celery import Celery
 from celery.signals import celeryd_init
 from click import Option
+from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
+from dmsweb.home import Home
+from dmsweb.launch import shared
 from workers.runtime.schedule import BEAT_SCHEDULE
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -54,6 +57,7 @@ app.conf.update(
         "workers.tasks",
         "workers.runtime.bootsteps",
         "workers.runtime.periodic",
+        "workers.runtime.remote_control",
         "workers.runtime.tracing",
         "dmsweb.accounts.tasks",
     ],
@@ -71,6 +75,13 @@ app.user_options["worker"].add(
 )
 # Every thread of every process publishes through this application.
 app.set_default()
+
+
+@app.on_configure.connect
+def site_find(**_: Any) -> None:
+    """In the home of a worker node, give the command `celery` the addresses of the site that the node has joined."""
+    if not settings.configured:
+        os.environ.update(shared.missing(Home.from_environment()))
 
 
 @celeryd_init.connect

@@ -23,4 +23,4 @@ class NodeConfig(AppConfig):
         load_behaviors("node")
         revocation_listen(revocation_out)
         revocation_listen(revocation_gossip)
-        post_save.connect(host_need, sender=Peer, dispatch_uid="the first known site needs a network worker")
+        post_save.connect(host_need, sender=Peer, dispatch_uid="the first known site needs a libp2p host")

@@ -450,6 +450,8 @@ class Numbers(BidNumbers):
     stop_grace_s: float = 7.0
     process_log_max_bytes: int = 16 * (1 << 20)
     redis_max_memory_bytes: int = 256 * (1 << 20)
+    web_processes: int = 1  # of `./dms up`
+    worker_processes: int = 1
     worker_threads: int = 160  # Celery starts them on demand; `workers.runtime.pool` divides them
     beat_look_s: float = 2.0  # between two looks of beat at its lease, the nodes and the queues
     beat_lease_s: float = 6.0

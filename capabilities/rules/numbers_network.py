@@ -60,7 +60,7 @@ class NetworkNumbers:
     gossip_revocations_kept: int = 16_384  # verified ones, which are not verified again
     # Before a site publishes another site's revocation, it waits a random time up to this one. So one of many does it.
     gossip_revocations_pause_s: float = 3.0
-    gossip_revocations_heard_max: int = 16_384
+    gossip_revocations_heard_s: float = 600.0  # for so long a site does not publish what it has heard
 
     # Stored revocations from other sites: for each known issuer, and from each site for all unknown issuers.
     revocations_of_issuer_max: int = 10_000

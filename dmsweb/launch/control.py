@@ -154,11 +154,18 @@ def status(home: Home) -> dict[str, Any]:
                 "pid": entry["pid"],
                 "state": entry["state"],
                 "restarts": entry["restarts"],
-                "pss_bytes": table.pss_bytes(entry["pid"]) if entry["pid"] else 0,
+                "pss_bytes": _memory(entry["name"], entry["pid"]),
             }
             for entry in processes
         ],
     }
+
+
+def _memory(name: str, pid: int | None) -> int:
+    if not pid:
+        return 0
+    # The supervisor's children have lines of their own.
+    return table.pss_bytes(pid) if name == "supervisor" else table.memory_bytes(pid)
 
 
 def remembered_port(home: Home) -> int | None:

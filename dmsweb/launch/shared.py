@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from capabilities.rules import hosts
+from dmsweb.env import env_text
 from dmsweb.home import Home, write_private
 
 DATABASE_HINT = "DATABASE_URL=postgresql://USER:PASSWORD@HOST:5432/NAME"
@@ -94,6 +95,12 @@ def kept(home: Home) -> Shared | None:
         return Shared(**json.loads(_file(home).read_text()))
     except FileNotFoundError:
         return None
+
+
+def missing(home: Home) -> dict[str, str]:
+    """Return the variables for the stored addresses, except those that the environment sets."""
+    known = kept(home)
+    return {name: value for name, value in known.environment().items() if not env_text(name)} if known else {}
 
 
 def forget(home: Home) -> None:

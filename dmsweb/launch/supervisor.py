@@ -2,8 +2,8 @@
 
 1. Take the lock, check the home, kill processes left by an earlier supervisor, and open the listening socket.
 2. Start Redis and the preparation (migrations, keys, administrator) together. The latter returns the unlocked keys.
-3. Start the web process and the workers. Each gets the keys through a pipe, not by environment, argument or disk.
-4. The site is ready when /readyz answers 200 and the worker has written its file.
+3. Start the web processes and the workers. Each gets the keys through a pipe, not by environment, argument or disk.
+4. The site is ready when /readyz answers 200 and each of them has written its file.
 5. Start the network worker as soon as the site knows another one, or at once if a setting asks for it or other machines
    can reach the site.
 6. Until SIGTERM, SIGINT or SIGHUP, restart processes that end, and maintain the process table and the logs.
@@ -160,8 +160,8 @@ class Supervisor:
         self._launch_waiting(self._preparing.forkable)
         self._preparing.finish()
         self._preparing = None
-        names = [child.recipe.name for child in self.children if child.recipe is not broker]
-        self.report.say(progress=f"starting {' and '.join(names)}")
+        *names, last = [child.recipe.name for child in self.children if child.recipe is not broker]
+        self.report.say(progress=f"starting {' and '.join(filter(None, [', '.join(names), last]))}")
         self._describe()
 
     def _environment(self) -> dict[str, str]:
@@ -173,17 +173,22 @@ class Supervisor:
     def _recipes(self, environment: dict[str, str], result: dict[str, Any]) -> list[Recipe]:
         """Return the processes that start after the preparation."""
         node_id = self.identity["node_id"]
-        web = recipes.web_recipe(self.home, environment, self._listener, node_id)
+        webs = [
+            recipes.web_recipe(self.home, environment, self._listener, node_id, name)
+            for name in recipes.names("web", NUMBERS.web_processes)
+        ]
         worker = functools.partial(recipes.worker_recipe, self.home, environment, node_id)
-        if not self._network():
-            return [web, worker("worker", "--beat", "--without-libp2p")]
-        network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}")
-        if result["knows_sites"] or hosting.at_once(self.bind):
+        network = worker(recipes.NETWORK, f"--queues={recipes.NETWORK}") if self._network() else None
+        if network and (result["knows_sites"] or hosting.at_once(self.bind)):
             self.home.network_needed.touch()
-            return [web, worker("worker", "--beat", f"--exclude-queues={recipes.NETWORK}"), network]
-        self._network_later = network
-        self.home.network_later.touch()
-        return [web, worker("worker", "--beat", "--without-libp2p")]
+        elif network:
+            self._network_later, network = network, None
+            self.home.network_later.touch()
+        option = f"--exclude-queues={recipes.NETWORK}" if network else "--without-libp2p"
+        workers = [
+            worker(name, "--beat", option) for name in recipes.names("worker", NUMBERS.worker_processes)
+        ]
+        return [*webs, *workers, *([network] if network else [])]
 
     def _network(self) -> bool:
         """Say whether this site runs a network worker; report the reason if its packages are missing."""
@@ -232,24 +237,23 @@ class Supervisor:
 
     def _follow_starts(self, question: Question) -> bool:
         """Mark started processes as running; return True while a needed one is still starting."""
-        web, worker = self._child("web"), self._child("worker")
-        if web and web.state == "starting" and question.answered(time.monotonic()):
-            web.state = "running"
-            self._save()
-        network = self._child(recipes.NETWORK)
-        for child in (worker, network):
-            if child and child.state == "starting" and self._alive(child):
+        for child in self.children:
+            if child.state != "starting" or not self._alive(child):
+                continue
+            if recipes.kind_of(child.recipe.name) != "web" or question.answered(time.monotonic()):
                 child.state = "running"
                 self._save()
         # The site does not need its network worker to be ready.
-        return any(child.state != "running" for child in self.children if child is not network)
+        return any(
+            child.state != "running" for child in self.children if child.recipe.name != recipes.NETWORK
+        )
 
-    def _alive(self, worker: Child) -> bool:
+    def _alive(self, child: Child) -> bool:
         try:
-            text = recipes.alive_file(self.home, worker.recipe.name).read_text()
+            text = recipes.alive_file(self.home, child.recipe.name).read_text()
         except OSError:
             return False
-        return text.strip() == str(worker.pid)
+        return text.strip() == str(child.pid)
 
     def _look_after(self) -> None:
         now = time.monotonic()
@@ -281,7 +285,7 @@ class Supervisor:
         return preparing + [
             child.pid
             for child in self.children
-            if child.state == "starting" and child.pid and child.recipe.name != done
+            if child.state == "starting" and child.pid and recipes.kind_of(child.recipe.name) != done
         ]
 
     def _child(self, name: str) -> Child | None:

@@ -9,6 +9,7 @@ import os
 import resource
 import socket
 from contextlib import suppress
+from pathlib import Path
 from types import FrameType
 
 import uvicorn
@@ -91,6 +92,7 @@ def main() -> None:
 
     logger.start()
     listener = socket.socket(fileno=int(os.environ["DMS_LISTEN_FD"]))
+    Path(os.environ["DMS_ALIVE_FILE"]).write_text(f"{os.getpid()}\n")
     Server(config).run(sockets=[listener])
 
 

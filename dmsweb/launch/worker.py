@@ -29,7 +29,6 @@ class WorkerSupervisor(Supervisor):
     def __init__(self, home: Home, name: str, report: Report) -> None:
         super().__init__(home, "127.0.0.1", 0, report)
         self.name = name
-        self._shared = shared.kept(home)
 
     @property
     def _refused(self) -> Path:
@@ -40,11 +39,9 @@ class WorkerSupervisor(Supervisor):
         self._refused.unlink(missing_ok=True)
 
     def _environment(self) -> dict[str, str]:
-        given = self._shared.environment() if self._shared is not None else {}
-        known = {name: value for name, value in given.items() if not env_text(name)}
         return {
             **recipes.site_environment(self.home, self.bind, self.port),
-            **known,
+            **shared.missing(self.home),
             "DMS_JOIN_AS": self.name,
             "DMS_REFUSED_FILE": str(self._refused),
         }

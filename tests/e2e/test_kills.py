@@ -66,12 +66,13 @@ def test_a_killed_worker_is_replaced_and_loses_nothing(
             lambda: any("image" in row["progress"] for row in working.info(live, pulling)["Allocations"]),
             what="the pull",
         )
-        pid = working.kill(live, "worker")
+        worker = working.node_worker(live)
+        pid = working.kill(live, worker)
         dying = client.containers.get(working.containers(ending)[0])
         dying.exec_run(["touch", "/tmp/go"])
         dying.wait()  # it ends while no worker lives
         submitted = working.deploy(live, working.ensemble("true", kind="task", executor="process"))
-        working.replaced(live, "worker", pid)
+        working.replaced(live, worker, pid)
         working.reached(live, submitted, "Completed")
         failed = working.reached(live, pulling, "Failed")
         (pulled,) = failed["Allocations"]
@@ -109,7 +110,8 @@ def test_a_worker_killed_while_it_stops_a_crowd_leaves_nobody_behind(live: Site)
         lambda: any(item["status"] == "terminated" for item in working.info(live, deployment)["Allocations"]),
         what="the first that is stopped",
     )
-    working.replaced(live, "worker", working.kill(live, "worker"))
+    worker = working.node_worker(live)
+    working.replaced(live, worker, working.kill(live, worker))
     ended = working.reached(live, deployment, "Completed")["Allocations"]
     assert [item["status"] for item in ended] == ["terminated"] * CROWD
     assert {item["attempt"] for item in ended} == {1}

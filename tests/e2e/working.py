@@ -170,6 +170,14 @@ def process(site: Site, name: str) -> dict[str, Any]:
     return next(entry for entry in site.processes if entry["name"] == name)
 
 
+def node_worker(site: Site) -> str:
+    """Return the name of the worker that holds the node."""
+    names = wait_for(
+        lambda: [one["name"] for one in site.processes if one["pid"] == site.holder("node")], what="a worker"
+    )
+    return str(names[0])
+
+
 def kill(site: Site, name: str) -> int:
     """End a process of the site without any warning; return its pid."""
     pid = int(process(site, name)["pid"])

@@ -44,14 +44,17 @@ def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
 
 @pytest.mark.xdist_group("own-engine")
 @pytest.mark.timeout(1200)
-def test_nothing_acknowledged_is_lost(capsys: pytest.CaptureFixture[str]) -> None:
+@pytest.mark.parametrize(("processes", "faults"), [(1, 18), pytest.param(2, 24, marks=pytest.mark.long)])
+def test_nothing_acknowledged_is_lost(
+    processes: int, faults: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     for name in ("docker", "root", "assets", "bwrap"):
         require(name)
     said: list[str] = []
-    report = storm(plan(SEED), said.append)
+    report = storm(plan(SEED, processes=processes), said.append)
     with capsys.disabled():
         print("\n" + "\n".join(report.lines()))
     assert report.faults == []
     assert report.acknowledged == 30
-    assert len(report.injected) == 18
+    assert len(report.injected) == faults
     assert report.looks > 50

@@ -84,6 +84,10 @@ class Site:
         """Start the site and wait until it is ready."""
         return self.cli("up", "--detach", *(args or ("--port", "0")), check=check, timeout_s=UP_TIMEOUT_S)
 
+    def holder(self, lock: str) -> int:
+        """Return the pid of the worker that took the lock `node` or `libp2p` last."""
+        return int((self.home / "run" / f"{lock}.lock").read_text())
+
     def log(self, name: str) -> str:
         """Return the log of one process, for the message of a failed test."""
         path = self.home / "log" / f"{name}.log"

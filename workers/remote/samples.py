@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
+from django.core.cache import cache
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -33,15 +34,11 @@ OF_GPU = ("index", "busy_percent", "vram_used_bytes", "vram_used_by_all_bytes", 
 
 
 class RemoteSampler:
-    """Fetches samples, and remembers the newest one of each allocation so that none is stored twice."""
-
-    def __init__(self) -> None:
-        self._had: dict[str, tuple[str, datetime]] = {}
+    """Fetches samples. The cache has the times of each allocation's newest one, so that no worker stores it again."""
 
     def turn(self) -> int:
         """Ask once; return how many samples were stored."""
         running = self._running()
-        self._had = {key: had for key, had in self._had.items() if any(key in rows for _, rows in running)}
         peers = {peer.did: peer for peer in Peer.objects.filter(did__in={share.site for share, _ in running})}
         asks: list[Ask] = []
         of: dict[int, dict[str, Allocation]] = {}
@@ -85,20 +82,22 @@ class RemoteSampler:
             row = by_name.get(str(told["allocation"]))
             if row is None:
                 continue
-            before = self._had.get(row.pk)
+            before = cache.get(f"remote-sample:{row.pk}")
             if before is not None and before[0] == told["at"]:
                 continue
             age = max(there - datetime.fromisoformat(told["at"]), timedelta())
             if age > timedelta(seconds=3 * NUMBERS.allocation_sample_s):
                 continue
             at = now - age
-            self._had[row.pk] = told["at"], at
+            cache.set(
+                f"remote-sample:{row.pk}", [told["at"], at.isoformat()], NUMBERS.allocation_samples_step_s
+            )
             percent = told.get("cpu_percent")
             yield AllocationSample(
                 allocation_id=row.pk,
                 at=at,
                 attempt=_count(told["attempt"]),
-                kept=is_kept(at, before[1] if before else None),
+                kept=is_kept(at, datetime.fromisoformat(before[1]) if before else None),
                 cpu_percent=None if percent is None else float(percent),
                 ram_used_bytes=_count(told.get("ram_used_bytes") or 0),
                 pids=_count(told.get("pids") or 0) % 2**31,

@@ -6,6 +6,7 @@ import logging
 import os
 import signal
 import threading
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from celery.signals import worker_ready
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 
+from capabilities.rules.numbers import NUMBERS
 from node.logger import services as logger_settings
 from node.models import Node
 from node.workers.stopping import STOPPING
@@ -96,8 +98,17 @@ class NodeWorker(bootsteps.StartStopStep):
 
 
 @worker_ready.connect
-def consuming(**_: Any) -> None:
-    """Follow the node's logging settings, and write the pid to the file in which a supervisor expects it."""
+def consuming(sender: Any, **_: Any) -> None:
+    """Follow the node's logging settings. Under a supervisor, write the pid to the file in which it expects it."""
     logger_settings.start()
     if file := os.environ.get("DMS_ALIVE_FILE"):
         Path(file).write_text(f"{os.getpid()}\n")
+        if beat := sender.controller.beat:
+            sender.timer.call_repeatedly(NUMBERS.beat_look_s, _end_with, (beat,))
+
+
+def _end_with(beat: BaseProcess) -> None:
+    """Stop if the worker's beat has ended. Celery does not start it again, but the supervisor starts the worker."""
+    if not beat.is_alive() and not STOPPING.is_set():
+        logger.error("beat has ended with exit code %s: stopping", beat.exitcode)
+        os.kill(os.getpid(), signal.SIGTERM)

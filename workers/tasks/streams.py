@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import cache
-
 from celery import shared_task
 from django.utils import timezone
 
@@ -20,12 +18,6 @@ from workers.runtime.pool import Part, send_once
 
 KEEPING = Part("logs from elsewhere", NUMBERS.remote_logs_at_once)
 COPYING = Part("results from elsewhere", NUMBERS.remote_logs_at_once)
-
-
-@cache
-def sampler() -> RemoteSampler:
-    """Return the sampler of this process, which remembers what it has already received."""
-    return RemoteSampler()
 
 
 @shared_task(name=KEEP_LOG)
@@ -58,4 +50,4 @@ def logs() -> None:
 @alone
 def sample() -> None:
     """Ask other sites what the allocations of this site use there."""
-    sampler().turn()
+    RemoteSampler().turn()

@@ -1,4 +1,4 @@
-"""The transport over libp2p: this process asks the site's one host, which runs in the network worker.
+"""The transport over libp2p: this process asks the site's one host, which runs in a worker of the queue `network`.
 
 A site without an address that can be dialled is still reachable: a connection that it has opened works both ways.
 """

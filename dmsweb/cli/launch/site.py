@@ -6,6 +6,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from socket import gethostname
 from typing import Any
@@ -20,6 +21,7 @@ from dmsweb.launch import control
 from dmsweb.launch.doctor import examine
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.sandbox import judged
+from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
 
 DEFAULT_PORT = 8765
 SITE_NAME = "DMS_SITE_NAME"
@@ -49,12 +51,33 @@ BENCH_COLUMNS = {
 @click.option("--bind", default="127.0.0.1", show_default=True, help="Address to listen on.")
 @click.option("--detach", "-d", is_flag=True, help="Return when the site is ready; it keeps running.")
 @click.option("--name", help="Name of a new site, which people and other sites see. Default: you are asked.")
-def up(session: Session, port: int | None, bind: str, detach: bool, name: str | None) -> None:
+@click.option(
+    "--web",
+    type=click.IntRange(1, PROCESSES_MAX),
+    envvar="DMS_WEB_PROCESSES",
+    help="Number of web processes. Default: DMS_WEB_PROCESSES, else 1.",
+)
+@click.option(
+    "--workers",
+    type=click.IntRange(1, PROCESSES_MAX),
+    envvar="DMS_WORKER_PROCESSES",
+    help="Number of Celery workers. Default: DMS_WORKER_PROCESSES, else 1.",
+)
+def up(
+    session: Session,
+    port: int | None,
+    bind: str,
+    detach: bool,
+    name: str | None,
+    web: int | None,
+    workers: int | None,
+) -> None:
     """Start the site unless it runs, wait until it is ready, and show what the machine lacks."""
     from dmsweb.cli.launch.up import admin_lines, bring_up, lacks, lines, stay
 
     home = session.home
     before = control.status(home)
+    _counts_set({"web": web, "worker": workers}, [entry["name"] for entry in before["processes"]])
     if before["ready"]:
         session.show(before, lambda out: out.line(f"already running: {before['url']}"))
         return
@@ -77,6 +100,21 @@ def up(session: Session, port: int | None, bind: str, detach: bool, name: str | 
         session.show(document, people)
     if not detach:
         session.exit(stay(home, started, notes, missing, quiet=session.json))
+
+
+def _counts_set(counts: Mapping[str, int | None], running: Sequence[str]) -> None:
+    """Hand the numbers of processes to the supervisor. Refuse if the site runs with others."""
+    for kind, count in counts.items():
+        has = sum(kind_of(name) == kind for name in running)
+        if count and has and count != has:
+            raise Refusal(
+                "already_running",
+                f"the site runs already, and the number of its {kind} processes is {has}, not {count}",
+                status=409,
+                hint=f"{DMS} down, then start it again; its workloads continue meanwhile",
+            )
+        if count:
+            os.environ[f"DMS_{kind.upper()}_PROCESSES"] = str(count)
 
 
 def _name_set(name: str | None, *, ask: bool) -> None:

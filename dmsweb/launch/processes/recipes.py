@@ -16,6 +16,7 @@ from dmsweb.launch.processes.members import SUPERVISED
 from dmsweb.launch.report import StartFault
 
 NETWORK = "network"
+PROCESSES_MAX = 64
 WEB = "dmsweb.launch.web"
 # Rows are the truth, so workers have nothing to learn from each other. Their heartbeats only serve monitors.
 WORKER = ("-A", "dmsweb", "worker", "--without-gossip", "--without-mingle", "--heartbeat-interval=10")
@@ -60,13 +61,29 @@ def broker_recipe(home: Home, environment: dict[str, str]) -> Recipe | None:
     return Recipe("redis", command, environment, home.path("log", "redis.log"))
 
 
-def web_recipe(home: Home, environment: dict[str, str], listener: socket.socket, node_id: str) -> Recipe:
-    """Return the web process, which serves on the listening socket."""
+def names(kind: str, count: int) -> list[str]:
+    """Return the names of `count` processes of a kind: `web`, `web-2`, and so on. Raises StartFault."""
+    if not 1 <= count <= PROCESSES_MAX:
+        raise StartFault(
+            f"DMS_{kind.upper()}_PROCESSES is {count}", f"set it to a number from 1 to {PROCESSES_MAX}"
+        )
+    return [kind, *(f"{kind}-{number}" for number in range(2, count + 1))]
+
+
+def kind_of(name: str) -> str:
+    """Return the kind of the process with this name."""
+    return name.partition("-")[0]
+
+
+def web_recipe(
+    home: Home, environment: dict[str, str], listener: socket.socket, node_id: str, name: str
+) -> Recipe:
+    """Return a web process. All of them accept connections from the same listening socket."""
     return Recipe(
-        "web",
+        name,
         _python(WEB),
-        {**environment, "DMS_PROCESS": "web", "DMS_NODE_ID": node_id},
-        home.path("log", "web.log"),
+        {**environment, **_own(home, name), "DMS_NODE_ID": node_id},
+        home.path("log", f"{name}.log"),
         wants_keys=True,
         descriptors={"DMS_LISTEN_FD": listener.fileno()},
         program=(WEB,),
@@ -79,7 +96,7 @@ def worker_recipe(home: Home, environment: dict[str, str], node_id: str, name: s
     return Recipe(
         name,
         _python(*program),
-        {**environment, "DMS_PROCESS": name, "DMS_ALIVE_FILE": str(alive_file(home, name))},
+        {**environment, **_own(home, name)},
         home.path("log", f"{name}.log"),
         wants_keys=True,
         program=program,
@@ -94,8 +111,12 @@ def _workdir() -> list[str]:
     return [f"--workdir={ROOT}"] if shadowed and Path.cwd() != ROOT else []
 
 
+def _own(home: Home, name: str) -> dict[str, str]:
+    return {"DMS_PROCESS": name, "DMS_ALIVE_FILE": str(alive_file(home, name))}
+
+
 def alive_file(home: Home, name: str) -> Path:
-    """Return the file into which the worker `name` writes its pid when it is ready."""
+    """Return the file into which the process `name` writes its pid when it is ready."""
     return home.path("run", f"{name}.alive")
 
 

@@ -94,6 +94,15 @@ def pss_bytes(pid: int) -> int:
     return 0
 
 
+def memory_bytes(pid: int) -> int:
+    """Return the proportional set size of a process and of those that its main thread has started, such as beat."""
+    try:
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    except OSError:
+        children = []
+    return pss_bytes(pid) + sum(pss_bytes(int(child)) for child in children)
+
+
 def end_leftovers(home: Home) -> list[int]:
     """Kill the processes that an earlier supervisor left; return their pids.
 

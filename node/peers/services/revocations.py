@@ -10,13 +10,13 @@ make sure that it arrives there.
 from __future__ import annotations
 
 import random
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
+from django.core.cache import cache
 from django.db.models import QuerySet
 from django.utils import timezone
 
 from capabilities.models import Anchor, Context
-from capabilities.rules.cache import Recent
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import CONTEXT
 from capabilities.token.rules.tokens import Token, TokenList
@@ -31,8 +31,11 @@ from node.wake import NETWORK, wake
 
 TELL = "workers.tasks.peers.tell_revocations"
 MOST = NUMBERS.gossip_revocations_max
-# Keys of the revocations heard on the topic. The network worker alone hears and publishes them, so memory suffices.
-_heard: Recent[str, bool] = Recent(NUMBERS.gossip_revocations_heard_max)
+
+
+def _note(keys: Iterable[str]) -> None:
+    """Note revocations as known on the topic. One worker hears them, and any may be the one to publish them."""
+    cache.set_many({f"revocation-heard:{key}": True for key in keys}, NUMBERS.gossip_revocations_heard_s)
 
 
 def heard(envelope: Envelope) -> None:
@@ -44,8 +47,7 @@ def heard(envelope: Envelope) -> None:
         return
     said = envelope.payload()
     tokens = TokenList.of_document(said.get("Token") if isinstance(said, dict) else None).tokens
-    for key in _rows([token.key for token in tokens]).values_list("key", flat=True):
-        _heard.put(key, True)
+    _note(_rows([token.key for token in tokens]).values_list("key", flat=True))
 
 
 def revocation_gossip(tokens: Sequence[Token]) -> None:
@@ -73,7 +75,7 @@ def revocations_tell(keys: Sequence[str]) -> int:
     """
     if OUTSIDE.network is None:
         return 0
-    wanted = [key for key in keys if _heard.get(key) is None]
+    wanted = [key for key in keys if not cache.get(f"revocation-heard:{key}")]
     rows = _rows(wanted).filter(token__isnull=False, expires_at__gt=timezone.now()).order_by("pk")
     tokens = [Token.parse(document) for document in rows.values_list("token", flat=True)]
     for start in range(0, len(tokens), MOST):
@@ -81,8 +83,7 @@ def revocations_tell(keys: Sequence[str]) -> int:
         payload = {"Token": TokenList(some).document()}
         told = local_actor().compose(EMPTY, REVOKE, payload, topic=REVOCATION)
         OUTSIDE.network.publish(REVOCATION, told.to_json(), NUMBERS.peer_hello_timeout_s)
-        for token in some:
-            _heard.put(token.key, True)
+        _note(token.key for token in some)
     return len(tokens)
 
 

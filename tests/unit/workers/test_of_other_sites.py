@@ -269,7 +269,7 @@ def test_a_stop_that_has_not_arrived_is_not_wanted_any_more(row: Allocation, the
 def test_usage_is_sampled_once_and_by_the_clock_of_this_site(row: Allocation, there: Provider) -> None:
     sampler = RemoteSampler()
     before = timezone.now()
-    assert [sampler.turn(), sampler.turn()] == [1, 0]
+    assert [sampler.turn(), sampler.turn(), RemoteSampler().turn()] == [1, 0, 0]
     sample = AllocationSample.objects.get()
     assert (sample.allocation_id, sample.cpu_percent, sample.kept, sample.attempt) == (row.pk, 12.5, True, 1)
     assert before <= sample.at + timedelta(seconds=3) <= timezone.now()

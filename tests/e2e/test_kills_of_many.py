@@ -1,0 +1,55 @@
+"""The kills of `test_kills`, on a site with two web processes and two workers on PostgreSQL."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import httpx
+import pytest
+
+from tests.e2e import working
+from tests.e2e.conftest import QUICK
+from tests.e2e.test_kills import *  # noqa: F403 - its fixtures and tests, which use the `site` below
+from tests.support.services import postgres_cluster
+from tests.support.site import Site, running_site
+
+MANY = ("--web", "2", "--workers", "2")
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    counts = {"DMS_WEB_PROCESSES": "2", "DMS_WORKER_PROCESSES": "2"}
+    with postgres_cluster() as url, running_site(QUICK | counts | {"DATABASE_URL": url}) as running:
+        working.onboard_when_free(running)
+        yield running
+        working.leave_nothing(running)
+
+
+def test_each_process_has_its_line_and_its_log(site: Site) -> None:
+    status = site.json("status")
+    names = {one["name"] for one in status["processes"] if one["state"] == "running"}
+    assert status["ready"] and names >= {"web", "web-2", "worker", "worker-2"}
+    assert '"process": "worker-2"' in site.log("worker-2") and '"process": "web-2"' in site.log("web-2")
+
+
+def test_other_numbers_are_refused_while_the_site_runs(site: Site) -> None:
+    assert "already running" in site.up(*MANY).stdout
+    refused = site.up("--web", "3", check=False)
+    assert refused.returncode and "is 2, not 3" in refused.stderr
+
+
+def test_either_web_process_answers_alone_and_counts_for_both(site: Site) -> None:
+    def counted() -> float:
+        headers = {"Authorization": f"Bearer {site.token}"}
+        text = httpx.get(f"{site.url}/metrics", headers=headers, timeout=60, trust_env=False).text
+        return sum(
+            map(float, re.findall(r'dms_invocations_total\{behavior="/public/status".*\} (\S+)', text))
+        )
+
+    before = counted()
+    for name in ("web", "web-2"):
+        with working.still(site, name):
+            site.ask("/public/status")
+    assert counted() == before + 2
+    working.replaced(site, "web-2", working.kill(site, "web-2"))

@@ -1,0 +1,26 @@
+"""Celery's commands `inspect conf` and `inspect report`, without Django's settings.
+
+Celery would send all of them and hide only those whose name sounds secret. Addresses such as REDIS_URL have passwords
+too, and Flower shows the answer to its visitors.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from celery.utils.serialization import jsonify, strtobool
+from celery.worker.control import inspect_command
+
+
+@inspect_command(alias="dump_conf", signature="[include_defaults=False]", args=[("with_defaults", strtobool)])
+def conf(state: Any, with_defaults: bool = False, **_: object) -> object:
+    """List Celery's configuration."""
+    table = state.app.conf.table(with_defaults=with_defaults)
+    own = {name: value for name, value in table.items() if name.islower()}
+    return jsonify(own, keyfilter=lambda name: not str(name).startswith("_"), unknown_type_filter=repr)
+
+
+@inspect_command()
+def report(state: Any) -> dict[str, str]:
+    """Name the versions of Celery and its parts."""
+    return {"ok": state.app.bugreport().strip().partition("\n\n")[0]}
