@@ -40,7 +40,7 @@ app.conf.update(
     # Try to publish only once: callers must not wait for a dead broker, and the sweep finds the work later.
     broker_transport_options={
         "socket_connect_timeout": 2,
-        "socket_timeout": 10,
+        "socket_timeout": 2,
         # Do not note in Redis which messages a worker has taken: that takes as long as a short task, and the sweep
         # finds the work of a lost message.
         "ack_emulation": False,
@@ -70,6 +70,7 @@ app.steps["worker"].update(
         "workers.p2p.bootstep:Network",
     }
 )
+app.steps["consumer"].add("workers.runtime.bootsteps:BeatWatch")
 app.user_options["worker"].add(
     Option(["--without-libp2p"], is_flag=True, help="Leave the libp2p host to another worker.")
 )

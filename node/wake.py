@@ -10,12 +10,16 @@ from __future__ import annotations
 import contextvars
 import logging
 import os
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
 from celery import current_app
 from django.db import transaction
 
+from capabilities.rules.numbers import NUMBERS
 from node.logger.rules.context import request_id
 from node.logger.rules.spans import TRACE_HEADER, carried
 
@@ -24,6 +28,20 @@ logger = logging.getLogger(__name__)
 NETWORK: Final = "network"
 # The header with the id of the request for which a task works.
 REQUEST_HEADER = "dms_request"
+# A broker that refuses a connection does so at once. A failure that takes this long means that it is silent.
+SILENT_S: Final = 1.0
+_unsent: Final = contextvars.ContextVar("unsent", default=False)
+_silent_until = 0.0
+
+
+@contextmanager
+def unsent() -> Iterator[None]:
+    """Drop the wake-ups of a caller that must never wait for the broker."""
+    token = _unsent.set(True)
+    try:
+        yield
+    finally:
+        _unsent.reset(token)
 
 
 def wake(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
@@ -33,7 +51,15 @@ def wake(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
 
 
 def send(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
-    """Send a task at once, for a caller that has written nothing."""
+    """Send a task at once, for a caller that has written nothing.
+
+    After a silent broker has held up one caller, the next ones do not try for a while. Other sites wait for their
+    answers, and the leases of their jobs depend on them.
+    """
+    global _silent_until
+    begun = time.monotonic()
+    if _unsent.get() or begun < _silent_until:
+        return
     ids = {REQUEST_HEADER: request_id(), TRACE_HEADER: carried()}
     try:
         current_app.send_task(
@@ -46,5 +72,7 @@ def send(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
             countdown=after_s or None,
         )
     except Exception as error:  # noqa: BLE001 - any broker failure: the sweep finds the row
+        if time.monotonic() - begun > SILENT_S:
+            _silent_until = time.monotonic() + NUMBERS.broker_silent_s
         level = logging.WARNING if os.environ.get("DMS_PROCESS") else logging.DEBUG
         logger.log(level, "wake %s%r on %s failed, the sweep will find it: %s", task, args, queue, error)

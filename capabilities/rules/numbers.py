@@ -356,7 +356,7 @@ class Numbers(BidNumbers):
     attempts_max: int = 1_000
     exec_sessions_kept: int = 5_000
     grants_look_s: float = 3600.0
-    audit_seal_s: float = 1.0
+    audit_seal_s: float = 5.0
     audit_seal_entries: int = 500
     audit_seals_longer_s: float = 30 * 86_400.0
     audit_kept_s: float = 365 * 86_400.0
@@ -453,6 +453,7 @@ class Numbers(BidNumbers):
     web_processes: int = 1  # of `./dms up`
     worker_processes: int = 1
     worker_threads: int = 160  # Celery starts them on demand; `workers.runtime.pool` divides them
+    broker_silent_s: float = 5.0  # a process sends no wake-ups for so long after the broker did not answer
     beat_look_s: float = 2.0  # between two looks of beat at its lease, the nodes and the queues
     beat_lease_s: float = 6.0
     periodic_noted_s: float = 15.0  # how often the last run of a periodic task is written

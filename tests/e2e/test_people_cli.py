@@ -129,7 +129,7 @@ def test_the_log_is_listed_filtered_and_exported(
     (entry,) = dms(site, *mine, "--outcome", "refused")["items"]
     assert (entry["actor"], entry["path"], entry["source"]) == (eve["did"], "/dms/user/list", "cli")
     (again,) = dms(site, *mine, "--since", entry["at"], "--limit", "1")["items"]
-    # The worker seals every second: perhaps between these two looks.
+    # The worker seals every few seconds: perhaps between these two looks.
     assert again | {"seal": entry["seal"]} == entry
     assert dms(site, *mine, "--until", entry["at"]) == {"items": [], "total": 0}
     assert refused(site, "audit", "list", "--since", "soon") == "invalid_request"

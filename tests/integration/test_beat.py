@@ -188,11 +188,12 @@ def test_the_rows_follow_the_schedule_of_a_new_version(rig: Rig) -> None:
 
 def test_beat_waits_for_a_broker_that_is_away(unserved: Rig, tmp_path: Path) -> None:
     one = unserved.beat()
-    for _ in range(2):
+    # After an outage every sweep is due, because wake-ups were lost.
+    for expected in ({"site"}, {"site", "hourly"}):
         unserved.run(60, one, read=False)
         assert living_beat() == ""
         with redis_server(tmp_path):
-            assert unserved.run(9, one)["monitor", "site"] in (1, 2)
+            assert {task for _, task in unserved.run(9, one)} == expected
     one.close()
 
 

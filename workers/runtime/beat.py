@@ -96,9 +96,13 @@ class Scheduler(beat.Scheduler):
             close_old_connections()
             self._follow_nodes(now)
             self._follow_queues()
-        except (RedisError, DatabaseFault) as fault:
-            away = "the broker" if isinstance(fault, RedisError) else "the database"
-            self._say(f"waits for {away}", fault)
+        except RedisError as fault:
+            # Wake-ups are being lost, so every sweep is due when the broker is back.
+            self._due |= {name: now for name in self._due if interval_of(self.schedule[name])}
+            self._say("waits for the broker", fault)
+            return False
+        except DatabaseFault as fault:
+            self._say("waits for the database", fault)
             return False
         self._say("sends the periodic tasks")
         return True

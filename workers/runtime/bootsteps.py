@@ -1,4 +1,4 @@
-"""The bootstep with which a Celery worker does the work of its home's node."""
+"""Bootsteps of a Celery worker: it does the work of its home's node, and watches its beat."""
 
 from __future__ import annotations
 
@@ -95,6 +95,28 @@ class NodeWorker(bootsteps.StartStopStep):
         worker.app.amqp.queues.select_add(self._queue)
         worker.consumer.call_soon(worker.consumer.add_task_queue, self._queue.name)
         sweeps_send([self._queue.name])
+
+
+class BeatWatch(bootsteps.StartStopStep):
+    """Ends a worker of the supervisor whose beat has died. Celery would not start another; the supervisor does."""
+
+    def __init__(self, consumer: Any, **options: Any) -> None:
+        super().__init__(consumer, **options)
+        self.enabled = consumer.controller.beat is not None and "DMS_ALIVE_FILE" in os.environ
+        self._timer: Any = None
+
+    def start(self, consumer: Any) -> None:
+        self._timer = consumer.timer.call_repeatedly(NUMBERS.beat_lease_s, self._look, (consumer.controller.beat,))
+
+    def stop(self, consumer: Any) -> None:
+        """Stop looking until the next connection to the broker."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _look(self, beat: Any) -> None:
+        if not beat.is_alive() and not STOPPING.is_set():
+            logger.error("the beat of this worker has ended: stopping, to be started again")
+            os.kill(os.getpid(), signal.SIGTERM)
 
 
 @worker_ready.connect

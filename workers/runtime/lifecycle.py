@@ -29,6 +29,7 @@ from workers.health.runner import ALARM, Runner
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE, now_s
 from workers.runtime.key_agent import KeyHolder
+from workers.runtime.leases import Leases
 from workers.tasks.execute import collect, take_up
 
 logger = logging.getLogger(__name__)
@@ -129,6 +130,7 @@ def forget_claims(node: Node) -> bool:
 def begin(node: Node) -> None:
     """Start the node's threads. One of them adopts the executions, so that the worker serves its queues at once."""
     threading.Thread(target=heartbeat.beat, args=(node, STOPPING), name="presence", daemon=True).start()
+    threading.Thread(target=Leases(node).run, args=(STOPPING,), name="leases", daemon=True).start()
     if on_worker_node():
         threading.Thread(target=FENCE.run, args=(STOPPING,), name="fence", daemon=True).start()
     threading.Thread(target=_take_over, name="take-over", daemon=True).start()

@@ -12,11 +12,11 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import received_requests, rounds
 from deployments.bids.services.received_requests import SEND_BIDS
-from deployments.models import BidRequest, Deployment, Job, Share
+from deployments.models import BidRequest, Deployment, Share
 from deployments.nodes.services import redeploy
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
-from deployments.remote.services import conversation, ended_jobs, reports, shares
+from deployments.remote.services import conversation, ended_jobs, shares
 from deployments.remote.services.grants import ensemble_grant
 from deployments.services.advance import deployment_advance
 from deployments.services.timeline import REPORT
@@ -29,6 +29,7 @@ from node.wake import NETWORK
 from node.workers.stopping import Interrupted
 from workers.allocation.reconciliation import guarded
 from workers.remote.bids import bids_ask
+from workers.remote.reports import report_send
 from workers.remote.volumes import deleted_there, to_delete
 from workers.runtime.alone import alone
 from workers.runtime.pool import ASKS, Part, holder_in, send_once
@@ -130,30 +131,8 @@ def _say(share: Share) -> bool | None:
 @alone
 def report(deployment_id: str) -> None:
     """Report the state of a job to its orchestrator, and repeat this while the state has changed meanwhile."""
-    while (due := reports.report_due(deployment_id, timezone.now())) is not None:
-        job, document, digest = due
-        sent = timezone.now()
-        try:
-            answer = _told(job, document)
-        except Refusal as refusal:
-            reports.report_lost(job, refusal.detail, timezone.now())
-            return
-        reports.report_heard(job, document, digest, sent, timezone.now(), answer)
-        if not answer.get("Wanted", True):
-            ended_jobs.job_end(job.deployment, f"no longer wanted: {answer.get('Why', '')}"[:1000])
-            return
-
-
-def _told(job: Job, document: dict[str, object]) -> dict[str, object]:
-    peer = Peer.objects.filter(did=job.site).first()
-    if peer is None:
-        raise Unreachable("address", f"this site no longer knows {job.site}")
-    # An orchestrator that gets reports never asks for the state, but still needs the right to read logs and open
-    # terminals.
-    ensemble_grant(job.site, job.deployment_id)
-    behavior = f"/dms/ensemble/{job.deployment_id}/report"
-    answer = ask(of_peer(peer), behavior, document, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1).payload
-    return answer if isinstance(answer, dict) else {}
+    while report_send(deployment_id):
+        pass
 
 
 @shared_task(name="workers.tasks.sites.sweep")

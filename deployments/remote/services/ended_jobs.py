@@ -65,6 +65,12 @@ def jobs_let_go(now: datetime) -> int:
     for deployment in jobs_of_ended_sites():
         job_end(deployment, f"this site has ended its agreement with {deployment.owner}", failed=True)
         count += 1
+    return count + jobs_lapse(now)
+
+
+def jobs_lapse(now: datetime) -> int:
+    """End the jobs whose orchestrator is silent; return their number."""
+    count = 0
     for deployment in jobs_left_alone(now):
         job = Job.objects.get(pk=deployment.pk)
         seconds = (now - job.confirmed_at).total_seconds()
@@ -75,18 +81,25 @@ def jobs_let_go(now: datetime) -> int:
     return count
 
 
+def lease_end(job: Job) -> datetime:
+    """Return when the lease of a job ends, unless it is renewed."""
+    return job.confirmed_at + timedelta(seconds=job.lease_s)
+
+
+def must_end_at(job: Job) -> datetime:
+    """Return by when nothing of a job may run any more, unless its lease is renewed."""
+    return lease_end(job) + timedelta(seconds=NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s)
+
+
 def stop_grace_s(deployment_id: str, now: datetime, usual_s: float) -> float:
     """Return how many seconds an allocation of the deployment gets to stop by itself: usually `usual_s`.
 
     After the end of a lease it gets less, because the orchestrator will soon start it on another node.
     """
     job = Job.objects.filter(pk=deployment_id, lease_s__gt=0).only("confirmed_at", "lease_s").first()
-    if job is not None and job.confirmed_at + timedelta(seconds=job.lease_s) < now:
+    if job is not None and lease_end(job) < now:
         # Allocations are stopped one after the other, and all must have ended by the same time.
-        ends_at = job.confirmed_at + timedelta(
-            seconds=job.lease_s + NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
-        )
-        left_s = max(0.0, (ends_at - now).total_seconds())
+        left_s = max(0.0, (must_end_at(job) - now).total_seconds())
         return min(left_s, NUMBERS.lapse_stop_grace_s, usual_s)
     return usual_s
 

@@ -177,11 +177,12 @@ def _at_multiaddr(text: str) -> Destination:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Ask:
-    """One question of several that are asked at the same time."""
+    """One question of several that are asked at the same time. It expires `ahead_ns` later than usual."""
 
     to: Destination | Peer
     behavior: str
     payload: Payload = None
+    ahead_ns: int = 0
 
 
 def ask(
@@ -215,7 +216,7 @@ def ask_many(asks: Sequence[Ask], *, timeout_s: float) -> Generator[tuple[Ask, A
     for one in asks:
         try:
             to = of_peer(one.to) if isinstance(one.to, Peer) else one.to
-            ready.append((one, to, _question(to, one.behavior, one.payload, timeout_s)))
+            ready.append((one, to, _question(to, one.behavior, one.payload, timeout_s, one.ahead_ns)))
         except Refusal as refusal:
             refused.append((one, refusal))
     # There may be fewer threads than questions: sites that answered last time go first.

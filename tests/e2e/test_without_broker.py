@@ -1,0 +1,103 @@
+"""Leases between two real sites whose Redis is silent: healthy work stays, and work without a lease ends."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from docker import DockerClient
+
+from tests.e2e.working import allocation, deploy, ensemble, onboard_when_free, reached, shut_down, still
+from tests.support.require import require
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+from workers.executors.base import LABEL
+
+pytestmark = [pytest.mark.xdist_group("without-broker"), pytest.mark.timeout(400)]
+LOST = timedelta(seconds=23)
+ENVIRONMENT = {
+    "DMS_P2P": "off",
+    "DMS_PEER_PLAIN_HTTP": "1",
+    "DMS_JOB_LEASE_S": "15",
+    "DMS_JOB_REPORT_S": "2",
+    "DMS_SHARE_LOST_S": str(LOST.seconds),
+}
+
+
+@pytest.fixture(scope="module")
+def sites() -> Iterator[tuple[Site, Site]]:
+    """One that orchestrates and has nothing to offer, and one that provides."""
+    require("docker")
+    with ExitStack() as stack:
+        asking, providing = (stack.enter_context(running_site(ENVIRONMENT)) for _ in range(2))
+        onboard_when_free(providing)
+        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
+        providing.cli("join", link, "--yes")
+        yield asking, providing
+
+
+@pytest.fixture
+def job(sites: tuple[Site, Site]) -> Iterator[str]:
+    """A service on the provider that keeps its lease, because it would be placed again."""
+    asking, _ = sites
+    tree = ensemble(["sleep", "600"])
+    tree["nodes"]["here"]["failure_recovery"] = "redeploy"
+    key = deploy(asking, tree)
+    reached(asking, key, "Running")
+    yield key
+    shut_down(asking, key)
+
+
+def column(site: Site, query: str, *values: str) -> list[str]:
+    """Read the site's database, which needs none of its processes."""
+    with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
+        return [value for (value,) in database.execute(query, values)]
+
+
+def containers(engine: DockerClient, job: str) -> list[str]:
+    return [one["Id"] for one in engine.api.containers(filters={"label": f"{LABEL}.deployment={job}"})]
+
+
+def test_a_job_outlasts_its_lease_while_both_brokers_are_silent(
+    sites: tuple[Site, Site], job: str, docker_client: DockerClient
+) -> None:
+    asking, providing = sites
+    (container,) = containers(docker_client, job)
+
+    def renewed_at() -> datetime:
+        (at,) = column(providing, "SELECT confirmed_at FROM deployments_job WHERE deployment_id = ?", job)
+        return datetime.fromisoformat(at).replace(tzinfo=UTC)
+
+    with still(asking, "redis"), still(providing, "redis"):
+        until = datetime.now(UTC) + LOST
+        wait_for(lambda: renewed_at() > until, timeout_s=60, every_s=0.5, what="renewals of the lease")
+    back = datetime.now(UTC)
+    wait_for(lambda: swept_since(asking, back), timeout_s=60, every_s=0.5, what="the sweeps for lost work")
+    assert containers(docker_client, job) == [container]
+    assert allocation(asking, job)["status"] == "running"
+    assert column(asking, "SELECT text FROM deployments_deploymentevent WHERE kind = 'recovery'") == []
+    for site in sites:
+        assert column(site, "SELECT text FROM node_nodeevent WHERE text LIKE 'lost%'") == []
+
+
+def swept_since(site: Site, since: datetime) -> bool:
+    runs = column(site, "SELECT last_run_at FROM node_periodictask WHERE name IN ('sites', 'nodes')")
+    return all(datetime.fromisoformat(at).replace(tzinfo=UTC) > since for at in runs)
+
+
+def test_a_job_whose_lease_is_over_ends_while_the_broker_is_silent(
+    sites: tuple[Site, Site], job: str, docker_client: DockerClient
+) -> None:
+    asking, providing = sites
+    assert containers(docker_client, job)
+
+    def of_job(name: str) -> list[str]:
+        return column(providing, f"SELECT {name} FROM deployments_deployment WHERE id = ?", job)
+
+    with still(providing, "redis"), still(asking, "web"), still(asking, "worker"):
+        wait_for(lambda: of_job("status") == ["Failed"], timeout_s=60, every_s=0.5, what="the job's end")
+        assert containers(docker_client, job) == []
+    assert of_job("reason")[0].startswith("its orchestrator was silent")

@@ -1,0 +1,88 @@
+"""Carries the reports on jobs to their orchestrators. An answer renews the job's lease."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.times import NS
+from deployments.models import Job
+from deployments.remote.services import reports
+from deployments.remote.services.ended_jobs import job_end
+from deployments.remote.services.grants import ensemble_grant, ensemble_path
+from node.models import Peer
+from node.peers.rules.delivery import Unreachable
+from node.peers.services.sending import Answer, Ask, ask, ask_many, of_peer
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """A report that is due, with the digest of its content and the time at which it was written."""
+
+    job: Job
+    document: dict[str, object]
+    digest: str
+    at: datetime
+
+    @property
+    def behavior(self) -> str:
+        """The behavior of the orchestrator that takes it."""
+        return f"{ensemble_path(self.job.deployment_id)}/report"
+
+    def receiver(self) -> Peer:
+        """Return the orchestrator; raise Unreachable if this site has forgotten it."""
+        peer = Peer.objects.filter(did=self.job.site).first()
+        if peer is None:
+            raise Unreachable("address", f"this site no longer knows {self.job.site}")
+        # An orchestrator that gets reports never asks for the state, but still needs the right to read logs and open
+        # terminals.
+        ensemble_grant(self.job.site, self.job.deployment_id)
+        return peer
+
+    def ended(self, end: Answer | Refusal) -> bool:
+        """Store how the sending ended; return whether the orchestrator has answered and still wants the job."""
+        if isinstance(end, Refusal):
+            reports.report_lost(self.job, end.detail, timezone.now())
+            return False
+        answer = end.payload if isinstance(end.payload, dict) else {}
+        reports.report_heard(self.job, self.document, self.digest, self.at, timezone.now(), answer)
+        wanted = bool(answer.get("Wanted", True))
+        if not wanted:
+            job_end(self.job.deployment, f"no longer wanted: {answer.get('Why', '')}"[:1000])
+        return wanted
+
+
+def _due(deployment_id: str) -> Report | None:
+    due = reports.report_due(deployment_id, timezone.now())
+    return None if due is None else Report(*due, timezone.now())
+
+
+def report_send(deployment_id: str) -> bool:
+    """Send the report on a job if one is due; return whether it has arrived and the job is still wanted."""
+    if (report := _due(deployment_id)) is None:
+        return False
+    try:
+        to, timeout_s = of_peer(report.receiver()), NUMBERS.share_ask_timeout_s
+        answer = ask(to, report.behavior, report.document, timeout_s=timeout_s, rounds=1)
+    except Refusal as refusal:
+        return report.ended(refusal)
+    return report.ended(answer)
+
+
+def reports_send(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
+    """Send the due reports on these jobs at once, and wait for `timeout_s` at most."""
+    # The messages expire as late as those of a task, or they would fail where clocks differ by a few seconds.
+    ahead_ns = int(max(0.0, NUMBERS.share_ask_timeout_s - timeout_s) * NS)
+    asked: dict[Ask, Report] = {}
+    for report in filter(None, map(_due, deployment_ids)):
+        try:
+            asked[Ask(report.receiver(), report.behavior, report.document, ahead_ns)] = report
+        except Refusal as refusal:
+            report.ended(refusal)
+    for one, end in ask_many(list(asked), timeout_s=timeout_s):
+        asked[one].ended(end)

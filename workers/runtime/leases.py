@@ -1,0 +1,123 @@
+"""Keeps the leases of other sites' jobs when the tasks do not: while the broker or beat is away, or the pool is full.
+
+The tasks come first (`workers.tasks.sites`), and this thread does only what they are late with. On the host node it
+sends the reports that renew the leases, and ends the jobs whose lease is over. On every node it kills what still runs
+of such a job when the time to stop is over, because the orchestrator then starts it elsewhere.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Collection
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import close_old_connections
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation, Job
+from deployments.remote.services import ended_jobs
+from deployments.rules import states
+from node.models import Node
+from node.wake import unsent
+from node.workers.rules import on_worker_node
+from workers.allocation import services as run
+from workers.allocation.reconciliation import guarded
+from workers.executors.base import Cause
+from workers.executors.registry import executors
+from workers.remote.reports import reports_send
+
+LOOK_S: Final = 1.0
+# A report is late when this part of the lease has passed without an answer.
+LATE: Final = 0.4
+KILLED: Final = "killed, because the lease of its job was over"
+
+
+class Leases:
+    """The leases of the site's jobs, as one node keeps them."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        # When each job whose lease is over must have ended. A late answer of its orchestrator does not move that.
+        self._ends: dict[str, datetime] = {}
+
+    def run(self, stop: threading.Event) -> None:
+        """Take turns until the worker stops."""
+        pause_s = 0.0
+        while not stop.wait(pause_s):
+            pause_s = NUMBERS.job_report_s
+            # A broker that is silent would hold each wake-up for seconds.
+            with guarded("keeping the leases of jobs on", self._node.name), unsent():
+                close_old_connections()
+                pause_s = self.turn()
+
+    def turn(self) -> float:
+        """Do what is late, and return the seconds until the next turn."""
+        rows = Job.objects.filter(deployment__status__in=states.UNFINISHED).select_related("deployment")
+        jobs = list(rows.only("lease_s", "confirmed_at", "next_at", "deployment__stop_wanted"))
+        now = timezone.now()
+        self._ends = {
+            job.pk: self._ends.get(job.pk) or ended_jobs.must_end_at(job)
+            for job in jobs
+            if job.pk in self._ends
+            or (job.deployment.stop_wanted and job.lease_s and ended_jobs.lease_end(job) < now)
+        }
+        if over := [pk for pk, at in self._ends.items() if at <= now]:
+            self._end(over)
+        moments = list(self._ends.values())
+        if jobs and not on_worker_node():
+            moments += self._lapse(jobs)
+            self._renew(jobs, timeout_s=max(LOOK_S, _until(moments, NUMBERS.job_lease_s / 4)))
+        return _until(moments, LOOK_S) if jobs else min(NUMBERS.job_report_s, NUMBERS.job_lease_s * LATE)
+
+    def _lapse(self, jobs: Collection[Job]) -> list[datetime]:
+        """End the jobs whose lease was over before the last sweep should have run; return when the others follow."""
+        sweep = timedelta(seconds=NUMBERS.sites_sweep_s + LOOK_S / 2)
+        leased = [job for job in jobs if job.lease_s]
+        moments = [ended_jobs.lease_end(job) + sweep for job in leased if not job.deployment.stop_wanted]
+        if any(at < timezone.now() for at in moments):
+            ended_jobs.jobs_lapse(timezone.now() - sweep)
+        return moments + [ended_jobs.must_end_at(job) for job in leased]
+
+    def _renew(self, jobs: Collection[Job], *, timeout_s: float) -> None:
+        """Send the late reports. A job without a lease needs them too, or its orchestrator counts it as lost."""
+        now, usual_s = timezone.now(), NUMBERS.job_lease_s
+        late = {
+            job.pk
+            for job in jobs
+            if job.next_at <= now
+            and (now - job.confirmed_at).total_seconds() > LATE * min(job.lease_s or usual_s, usual_s)
+        }
+        if late:
+            reports_send([pk for pk in ended_jobs.jobs_due(now) if pk in late], timeout_s=timeout_s)
+
+    def _end(self, jobs: Collection[str]) -> None:
+        """Kill what these jobs run on this node. Then store the ends, for as long as no other lease waits."""
+        rows = Allocation.objects.filter(deployment__in=jobs, node=self._node)
+        rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL)
+        left = list(rows)
+        if not all(row.stop_wanted for row in left):
+            rows.update(stop_wanted=True)
+        having = executors(self._node.identity.did)
+        for row in left:
+            if row.status == Allocation.Status.RUNNING:
+                with guarded("killing", row.execution_id):
+                    having[row.executor].kill(row.execution_id, Cause.KILLED, KILLED)
+        until = time.monotonic() + LOOK_S
+        # To copy results may take minutes, so that stays with the tasks.
+        for row in (row for row in left if not row.spec.get("results")):
+            if time.monotonic() < until:
+                with guarded("stopping", row.pk):
+                    run.allocation_stop(row.pk)
+        for pk in jobs:
+            if time.monotonic() < until:
+                with guarded("advancing", pk):
+                    run.advance(pk)
+
+
+def _until(moments: Collection[datetime], most_s: float) -> float:
+    """Return the seconds until the next of these moments that has not passed, or `most_s` if that is less."""
+    now = timezone.now()
+    return min([most_s, *((at - now).total_seconds() for at in moments if at > now)])
