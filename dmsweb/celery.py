@@ -55,6 +55,7 @@ app.conf.update(
     beat_scheduler="workers.runtime.beat:Scheduler",
     imports=[
         "workers.tasks",
+        "workers.runtime.beat",
         "workers.runtime.bootsteps",
         "workers.runtime.periodic",
         "workers.runtime.remote_control",

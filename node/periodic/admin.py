@@ -25,6 +25,7 @@ class PeriodicTaskAdmin(ReadOnlyAdmin):
     list_filter = [("node", admin.RelatedOnlyFieldListFilter)]
     list_select_related = ["node"]
     list_per_page = 100
+    fields = ["runs_for", "task", "queue", "every", "last_run_at", "error"]
     search_fields = ["name", "task"]
     ordering = [F("node__name").asc(nulls_first=True), "name"]
 

@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import allocation, deploy, ensemble, onboard_when_free, reached, shut_down, still
+from tests.e2e.working import (
+    allocation,
+    column,
+    deploy,
+    ensemble,
+    onboard_when_free,
+    reached,
+    shut_down,
+    still,
+)
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
@@ -49,12 +57,6 @@ def job(sites: tuple[Site, Site]) -> Iterator[str]:
     reached(asking, key, "Running")
     yield key
     shut_down(asking, key)
-
-
-def column(site: Site, query: str, *values: str) -> list[str]:
-    """Read the site's database, which needs none of its processes."""
-    with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
-        return [value for (value,) in database.execute(query, values)]
 
 
 def containers(engine: DockerClient, job: str) -> list[str]:

@@ -6,8 +6,9 @@ import fcntl
 import json
 import os
 import signal
+import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any
 
 import docker
@@ -36,6 +37,12 @@ def still(site: Site, name: str) -> Iterator[None]:
         yield
     finally:
         os.kill(pid, signal.SIGCONT)
+
+
+def column(site: Site, query: str, *values: str) -> list[str]:
+    """Read the site's database, which needs none of its processes."""
+    with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
+        return [value for (value,) in database.execute(query, values)]
 
 
 def onboard_when_free(site: Site, *more: str) -> None:

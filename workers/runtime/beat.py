@@ -18,7 +18,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from celery import beat
-from celery.signals import beat_embedded_init
+from celery.signals import beat_embedded_init, beat_init
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 from django.utils import timezone
@@ -170,6 +170,13 @@ def _living(now: datetime) -> Mapping[UUID, float]:
         for place, (pk, seen, left, lost) in enumerate(rows)
         if seen and not left and not lost
     }
+
+
+@beat_init.connect
+def refuse_other_scheduler(sender: beat.Service, **_: Any) -> None:
+    """End a beat that would send without the lease, and nothing to the nodes."""
+    if not isinstance(sender.scheduler, Scheduler):
+        raise SystemExit("only the site's own scheduler knows its nodes; leave out --scheduler")
 
 
 @beat_embedded_init.connect

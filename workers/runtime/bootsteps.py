@@ -106,7 +106,9 @@ class BeatWatch(bootsteps.StartStopStep):
         self._timer: Any = None
 
     def start(self, consumer: Any) -> None:
-        self._timer = consumer.timer.call_repeatedly(NUMBERS.beat_lease_s, self._look, (consumer.controller.beat,))
+        self._timer = consumer.timer.call_repeatedly(
+            NUMBERS.beat_lease_s, self._look, (consumer.controller.beat,)
+        )
 
     def stop(self, consumer: Any) -> None:
         """Stop looking until the next connection to the broker."""

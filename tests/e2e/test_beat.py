@@ -1,0 +1,94 @@
+"""Beat on a running site: inside the supervisor's worker, and as the stock command beside it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+from redis import Redis
+
+from dmsweb.home import Home
+from dmsweb.launch.broker import broker_url
+from node.periodic.lease import KEY
+from tests.e2e.working import column, process
+from tests.support.services import wait_for
+from tests.support.site import ROOT, Site, running_site
+from workers.runtime.schedule import BEAT_SCHEDULE
+
+pytestmark = [pytest.mark.xdist_group("beat"), pytest.mark.timeout(300)]
+BEAT = [sys.executable, "-m", "celery", "-A", "dmsweb", "beat"]
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with running_site({"DMS_P2P": "off", "DMS_PERIODIC_NOTED_S": "0"}) as made:
+        yield made
+
+
+def environment_of(site: Site) -> dict[str, str]:
+    return os.environ | dict(site.environment) | {"DMS_HOME": str(site.home), "PYTHONPATH": str(ROOT)}
+
+
+def sender(site: Site) -> int:
+    """Return the pid of the beat that has the lease, or 0."""
+    with Redis.from_url(broker_url(Home(site.home))) as client:
+        return int((client.get(KEY) or b"process 0").split()[1])
+
+
+def sweeps_go_on(site: Site) -> None:
+    """Wait for two more runs: a worker that starts sends itself one."""
+    query = "SELECT last_run_at FROM node_periodictask WHERE name = 'sites'"
+    seen: set[str] = set()
+    wait_for(lambda: seen.update(column(site, query)) or len(seen) > 2, timeout_s=60, what="sweeps")
+
+
+def test_a_worker_that_starts_runs_every_periodic_task_at_once(site: Site) -> None:
+    query = "SELECT name FROM node_periodictask WHERE last_run_at IS NOT NULL AND error = ''"
+    wait_for(
+        lambda: set(column(site, query)) == set(BEAT_SCHEDULE), what="a run of each, also the hourly ones"
+    )
+
+
+def test_the_supervisor_replaces_a_beat_that_was_killed(site: Site) -> None:
+    first = wait_for(lambda: sender(site))
+    assert psutil.Process(first).ppid() == process(site, "worker")["pid"]
+    os.kill(first, signal.SIGKILL)
+    wait_for(lambda: sender(site) not in (0, first), timeout_s=90, what="the next beat")
+    sweeps_go_on(site)
+
+
+def test_the_stock_command_stands_by_takes_over_and_leaves_no_file(site: Site, tmp_path: Path) -> None:
+    inside = psutil.Process(wait_for(lambda: sender(site)))
+    folder, log = tmp_path / "folder", tmp_path / "log"
+    folder.mkdir()
+    log.touch()
+    command = [*BEAT, "-l", "info", "-f", str(log)]
+    with subprocess.Popen(command, cwd=folder, env=environment_of(site)) as second:
+        try:
+            wait_for(lambda: "stands by" in log.read_text(), timeout_s=90, what="the second beat")
+            inside.suspend()
+            wait_for(lambda: sender(site) == second.pid, what="its take-over")
+            sweeps_go_on(site)
+        finally:
+            inside.resume()
+            second.terminate()
+        assert second.wait(30) == 0
+    assert sender(site) != second.pid
+    assert "Sending due task sites@network" in log.read_text()
+    assert list(folder.iterdir()) == []
+    wait_for(lambda: sender(site) == inside.pid, what="the first beat")
+
+
+def test_another_scheduler_is_refused(site: Site, tmp_path: Path) -> None:
+    command = [*BEAT, "--scheduler", "celery.beat:Scheduler"]
+    done = subprocess.run(
+        command, cwd=tmp_path, env=environment_of(site), capture_output=True, text=True, timeout=90
+    )
+    assert done.returncode == 1
+    assert "leave out --scheduler" in done.stderr

@@ -1,0 +1,46 @@
+"""The admin shows the periodic tasks with their last run, and says when no beat sends them."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+from django.urls import reverse
+
+from node.models import PeriodicTask
+from workers.runtime import periodic
+
+pytestmark = pytest.mark.django_db(databases="__all__")
+
+
+@pytest.fixture(autouse=True)
+def nothing_noted() -> None:
+    periodic._noted.clear()
+
+
+def ran(task: str, queue: str, outcome: object = None) -> None:
+    request = SimpleNamespace(delivery_info={"routing_key": queue})
+    periodic.note_run(SimpleNamespace(name=f"workers.tasks.{task}", request=request), outcome)
+
+
+def test_a_run_is_written_from_time_to_time_and_a_new_outcome_at_once(django_assert_num_queries) -> None:
+    ran("monitor.nodes", "monitor")
+    with django_assert_num_queries(0):
+        ran("monitor.nodes", "monitor")
+        ran("orchestrate.advance", "orchestrator")
+    ran("monitor.nodes", "monitor", OSError("no room"))
+    assert PeriodicTask.objects.get().error == "OSError: no room"
+    ran("monitor.nodes", "monitor")
+    assert PeriodicTask.objects.get().error == ""
+
+
+def test_the_page_shows_a_failed_run_and_that_no_beat_lives(people) -> None:
+    ran("monitor.retention", "monitor", OSError("<b>full</b>"))
+    client = people.client("alice")
+    listed = client.get(reverse("admin:node_periodictask_changelist")).text
+    assert "No beat sends these tasks" in listed
+    assert " s ago" in listed
+    one = client.get(reverse("admin:node_periodictask_change", args=[PeriodicTask.objects.get().pk])).text
+    for page in (listed, one):
+        assert "workers.tasks.monitor.retention" in page
+        assert "OSError: &lt;b&gt;full" in page
