@@ -3,6 +3,7 @@
 
 import os
 import sys
+import tempfile
 
 if __name__ == "__main__":
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -14,6 +15,10 @@ if __name__ == "__main__":
         )
     from capabilities.rules.refusal import Refusal
 
+    if sys.argv[1:2] == ["test"]:
+        # Even loading the settings writes to the home.
+        home = tempfile.TemporaryDirectory(prefix="dms-manage-")
+        os.environ["DMS_HOME"] = home.name
     try:
         execute_from_command_line(sys.argv)
     except Refusal as refusal:

@@ -6,7 +6,11 @@ import os
 
 import django
 
+from dmsweb.launch.assets import assets_try
+
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
+# WhiteNoise lists the static files once, when the middleware is loaded.
+assets_try()
 django.setup(set_prefix=False)
 
 from channels.auth import AuthMiddlewareStack  # noqa: E402
@@ -22,6 +26,7 @@ from dmsweb.api.uploads import Uploads  # noqa: E402
 from dmsweb.handler import Handler  # noqa: E402
 from dmsweb.origins import OwnPages  # noqa: E402
 from dmsweb.proxy.front import Services  # noqa: E402
+from dmsweb.setup.web import WebProcess  # noqa: E402
 from dmsweb.sockets.urls import websocket_urlpatterns  # noqa: E402
 from dmsweb.warm import warm  # noqa: E402
 
@@ -36,5 +41,5 @@ site = ProtocolTypeRouter(
         "websocket": OwnPages(AuthMiddlewareStack(URLRouter(websocket_urlpatterns))),
     }
 )
-application = RequestHead(Services(site))
+application = WebProcess(RequestHead(Services(site)))
 warm()

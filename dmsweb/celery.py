@@ -7,7 +7,7 @@ import os
 from typing import Any
 
 from celery import Celery
-from celery.signals import celeryd_init
+from celery.signals import beat_init, celeryd_init
 from click import Option
 from django.conf import settings
 
@@ -92,3 +92,11 @@ def worker_starts(options: dict[str, Any], **_: Any) -> None:
     from dmsweb.setup.worker import worker_prepare
 
     worker_prepare(app, options)
+
+
+@beat_init.connect
+def beat_starts(**_: Any) -> None:
+    """Make this process the beat of the home's site, or end it with one line that says what is missing."""
+    from dmsweb.setup.entering import beat_enter
+
+    beat_enter()

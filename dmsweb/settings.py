@@ -110,6 +110,7 @@ MIDDLEWARE = [
     "dmsweb.middleware.RefusedMiddleware",
     "dmsweb.accounts.password.middleware.BusyMiddleware",
 ]
+TEST_RUNNER = "dmsweb.launch.testing.runner.Runner"
 ROOT_URLCONF = "dmsweb.urls"
 ASGI_APPLICATION = "dmsweb.asgi.application"
 TEMPLATES = [

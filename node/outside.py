@@ -82,6 +82,8 @@ class Outside:
     # name only if the caller may see it) or a process. Empty if unknown.
     site_ports: Callable[[], dict[int, str]] | None = None
     port_holder: Callable[[int, bool], str] | None = None
+    # Returns the addresses at which the web processes of the site listen now.
+    site_urls: Callable[[], list[str]] = list
     # Returns what a worker node needs: database_url, redis_url, faults [(sentence, hint)], warnings.
     shared: Callable[[], dict[str, Any]] | None = None
 

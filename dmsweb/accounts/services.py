@@ -91,6 +91,14 @@ def user_get(name: str) -> User:
     return user
 
 
+def administrator_name(usual: str) -> str:
+    """Return `usual`, unless no account has this name and another one is an administrator."""
+    if User.objects.filter(username=usual).exists():
+        return usual
+    first = User.objects.filter(is_superuser=True, is_active=True).order_by("pk").first()
+    return first.username if first else usual
+
+
 def users() -> list[dict[str, Any]]:
     """Return every account with its role, DID, teams, last login and limits."""
     rows = User.objects.select_related("identity__holding__role").order_by("username")

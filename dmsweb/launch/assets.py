@@ -1,7 +1,7 @@
 """Browser libraries and static files: `npm ci`, copies in static/vendor, the icons, collectstatic.
 
 The repository contains no third-party files, and pages load none from a CDN. Each step has a stamp file and is skipped
-if nothing changed. Developers of the pages run `python -m dmsweb.launch.assets`.
+if nothing changed.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from pathlib import Path
 
 from capabilities.rules.product import INSTALLED, ROOT
 from dmsweb.launch.environment import SetUpFault, alone, ending_together, ensure, own_folder, place
+from dmsweb.launch.processes.members import supervised
 
 
 def npm_ci(checkout: Path, folder: Path, source: Path | None = None) -> None:
@@ -106,6 +107,20 @@ def assets(progress: Callable[[str], None]) -> None:
     if stale:
         progress("collecting static files")
         _collect()
+
+
+def assets_try() -> None:
+    """Bring static files up to date for a web process. If that fails, its pages and the system checks say so."""
+    if supervised():
+        return  # `./dms up` has done it
+    try:
+        assets(_say)
+    except (SetUpFault, OSError) as fault:
+        _say(str(fault))
+
+
+def _say(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)  # noqa: T201
 
 
 @contextmanager
@@ -212,4 +227,4 @@ def _done(stamp: Path, content: str) -> None:
 
 
 if __name__ == "__main__":
-    assets(lambda text: print(text, file=sys.stderr))  # noqa: T201
+    assets(_say)

@@ -14,13 +14,22 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from capabilities.rules.product import MANAGE
+from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from dmsweb.home import Home
+from dmsweb.launch import shared
 from dmsweb.launch.bytecode import bytecode_ensure
-from dmsweb.launch.processes import table
+from dmsweb.launch.processes import members, table
 from dmsweb.launch.processes.recipes import NETWORK
 
 STOP_TIMEOUT_S = 15.0
+# The processes that a site without a supervisor needs, with the command of each.
+COMMANDS = {
+    "web": f"{MANAGE} runserver",
+    "worker": "celery -A dmsweb worker --beat",
+    "beat": "celery -A dmsweb beat",
+}
 
 
 @dataclass(slots=True)
@@ -112,34 +121,63 @@ def supervise(
 
 
 def stop(home: Home, timeout_s: float = STOP_TIMEOUT_S) -> bool:
-    """Stop the site of `home` and wait for its end; return False if it was not running."""
-    pid = table.running_pid(home)
-    if pid is None:
+    """Stop all processes of the site of `home` and wait for their end; return False if none was running."""
+    others = members.living(home)
+    if hidden := [member.name for member in others if not member.visible]:
+        raise Refusal(
+            "runs_elsewhere",
+            f"the site's {' and '.join(hidden)} cannot be stopped from here: another container runs them",
+            status=409,
+            hint="stop the containers, for example with docker compose down",
+        )
+
+    def left() -> set[int]:
+        # A process that something else starts again is a new one, and stays.
+        pids = {member.head for member in members.living(home) if member in others}
+        return pids | ({pid} if (pid := table.running_pid(home)) is not None else set())
+
+    if not left():
         return False
     for number, seconds in ((signal.SIGTERM, timeout_s), (signal.SIGKILL, 5.0)):
-        if pid > 0:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
+        for pid in left():
+            if pid > 0:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
         until = time.monotonic() + seconds
         while time.monotonic() < until:
-            if table.running_pid(home) is None:
+            if not left():
                 return True
             time.sleep(0.05)
-    raise TimeoutError(f"the site of {home.root} (supervisor {pid}) does not stop")
+    raise TimeoutError(f"the site of {home.root} (pid {', '.join(map(str, left()))}) does not stop")
 
 
 def status(home: Home) -> dict[str, Any]:
-    """Return the site's state, even if it is down: ready, url, home, did, peer_id, processes and more."""
-    running = table.running_pid(home) is not None
-    site = table.read_json(home.path("run", "site.json")) if running else {}
+    """Return the site's state, even if it is down: ready, url, home, did, peer_id, processes and more.
+
+    `missing` has the commands of the processes that a site without a supervisor lacks.
+    """
+    supervised, others = table.running_pid(home) is not None, members.living(home)
+    site = table.read_json(home.path("run", "site.json")) if supervised else {}
     known = site or table.read_json(home.path("run", "last.json"))
-    processes = table.read_json(home.path("run", "processes.json")).get("processes", []) if running else []
+    processes = table.read_json(home.path("run", "processes.json")).get("processes", []) if supervised else []
+    # The network worker may start later or not at all: the site then uses HTTPS.
+    all_run = all(entry["state"] == "running" for entry in processes if entry["name"] != NETWORK)
+    url, missing = next(iter(members.site_urls(home)), None), {}
+    if others and not supervised:
+        there = {name for one in others for name in one.name.split("+") if name != "web" or one.url}
+        if shared.kept(home) is None:  # a worker node needs only its worker
+            missing = {name: command for name, command in COMMANDS.items() if name not in there}
+        site = {"ready": missing.keys() <= {"beat"}, "version": others[0].version}
+    running = supervised or bool(others)
+    processes += [
+        {"name": one.name, "pid": one.pid if one.visible else None, "state": "running", "restarts": 0}
+        for one in others
+    ]
     return {
-        # The network worker may start later or not at all: the site then uses HTTPS.
-        "ready": bool(site.get("ready"))
-        and all(entry["state"] == "running" for entry in processes if entry["name"] != NETWORK),
+        "ready": bool(site.get("ready")) and all_run,
         "running": running,
-        "url": site.get("url"),
+        "missing": missing,
+        "url": url,
         "home": str(home.root),
         "did": known.get("did"),
         "peer_id": known.get("peer_id"),

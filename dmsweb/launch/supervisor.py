@@ -33,6 +33,7 @@ from dmsweb.env import tls_self
 from dmsweb.home import Home
 from dmsweb.launch import optional
 from dmsweb.launch.broker import broker_answers
+from dmsweb.launch.keeper import broker_take
 from dmsweb.launch.listen import listening, reachable, site_url
 from dmsweb.launch.preparing import Preparing
 from dmsweb.launch.processes import recipes, table
@@ -62,6 +63,7 @@ class Supervisor:
         self.ready = False
         self._listener: socket.socket
         self._lock: IO[str] | None = None
+        self._broker_lock: IO[str] | None = None
         self._preparing: Preparing | None = None
         self._wake_reader, self._wake_writer = socket.socketpair()
         self._rotated_at = 0.0
@@ -100,6 +102,7 @@ class Supervisor:
         self._lock = table.take_lock(self.home)
         if self._lock is None:
             raise StartFault(f"the site in {self.home.root} is already running", f"{DMS} down stops it")
+        self._broker_lock = broker_take(self.home)
         free = shutil.disk_usage(self.home.root).free
         if free < NUMBERS.home_min_free_bytes:
             raise StartFault(
@@ -325,7 +328,7 @@ class Supervisor:
             table.write_json(self.home.path("run", "processes.json"), {"processes": processes})
 
     def _stop(self) -> None:
-        if self._lock is None:
+        if self._lock is None or self._broker_lock is None:
             return
         if self._preparing is not None:
             self._preparing.stop()
@@ -340,6 +343,7 @@ class Supervisor:
                 {"processes": [child.document() for child in self.children]},
             )
         self.report.close()
+        self._broker_lock.close()
         self._lock.close()
 
     def _end(self, children: list[Child], grace_s: float) -> None:

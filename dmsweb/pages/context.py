@@ -16,7 +16,7 @@ from capabilities.services import is_root
 from node.actors.invocation import may
 from node.models import Node
 from node.selectors import SEES_PEERS
-from node.workers.selectors import node_state
+from node.workers.selectors import WITHOUT_WORKER, node_state
 
 # Pages that an entry of the navigation leads to, although their addresses do not begin with its own.
 BELOW = {"volumes": ("images",), "nodes": ("jobs",), "people": ("teams",)}
@@ -96,7 +96,8 @@ def site(request: HttpRequest) -> dict[str, Any]:
 def bar() -> dict[str, Any]:
     """Return the node and its state for the bar."""
     node = Node.objects.select_related("onboarding").order_by("created_at").first()
-    return {"bar_node": node, "bar_state": node_state(node)}
+    state = node_state(node)
+    return {"bar_node": node, "bar_state": state, "no_worker": state in WITHOUT_WORKER}
 
 
 def _identity(request: HttpRequest) -> Any:

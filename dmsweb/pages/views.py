@@ -71,8 +71,8 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_safe
 @login_required
 def bar_state(request: HttpRequest) -> HttpResponse:
-    """Return the node's state in the bar, which live pages fetch."""
-    return render(request, "parts/bar_state.html", bar())
+    """Return the node's state in the bar and the notice of a missing worker, which live pages fetch."""
+    return render(request, "parts/bar_live.html", bar())
 
 
 @require_safe

@@ -6,6 +6,9 @@ from django.apps import AppConfig
 from django.conf import settings
 from django.db.models.signals import post_save
 
+from dmsweb.launch.processes.members import site_urls
+from node.outside import OUTSIDE
+
 
 class SetupConfig(AppConfig):
     """It has no tables."""
@@ -13,7 +16,8 @@ class SetupConfig(AppConfig):
     name = "dmsweb.setup"
 
     def ready(self) -> None:
-        """Complete the superusers that Django creates."""
+        """Complete the superusers that Django creates, and tell the other rooms where the site listens."""
+        OUTSIDE.site_urls = lambda: site_urls(settings.DMS_HOME)
         post_save.connect(user_saved, sender=settings.AUTH_USER_MODEL)
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from django.conf import settings
-from django.db import Error, OperationalError, connection
+from django.db import Error, OperationalError, connection, connections
 
 from capabilities.key import custody
 from capabilities.rules.product import DMS, MANAGE
@@ -42,6 +44,27 @@ def refuse_incomplete() -> None:
             status=503,
             hint=f"run {MANAGE} migrate",
         )
+
+
+def passing_lack() -> Refusal | None:
+    """Return a lack for whose end a web process can wait. Raise Refusal for one that needs other settings or code."""
+    try:
+        refuse_incomplete()
+    except Refusal as refusal:
+        if refusal.code not in (NOT_MIGRATED, "database_unreachable"):
+            raise
+        return refusal
+    finally:
+        connections.close_all()
+    return None
+
+
+def static_lack() -> Refusal | None:
+    """Return the refusal of all pages if the static files have never been collected."""
+    if (Path(settings.STATIC_ROOT) / "staticfiles.json").exists():
+        return None
+    hint = f"run {MANAGE} collectstatic, then start the web process again"
+    return Refusal("no_static_files", "the static files are missing", status=503, hint=hint)
 
 
 def refuse_other_home() -> None:

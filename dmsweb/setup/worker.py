@@ -16,6 +16,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.setup.completeness import refuse_incomplete
+from dmsweb.setup.entering import site_enter
 from node.selectors import host_node
 from node.workers.rules import on_worker_node
 from workers.runtime import lifecycle, queues
@@ -38,6 +39,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
                 hint=f"start it once with {DMS} worker",
             )
         queues.offer(app, node.pk, asked=options.get("queues") or ())
+        site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:
         raise SystemExit("; ".join(filter(None, [refusal.detail, refusal.hint]))) from None
     except DatabaseFault as fault:

@@ -15,6 +15,8 @@ from node.workers.rules import is_here
 
 PATIENCE = timedelta(seconds=NUMBERS.node_lost_after_s)
 LOST = "node lost"
+# The states of a node whose worker has never run, has stopped, or is silent.
+WITHOUT_WORKER = ("unknown", "offline", LOST)
 
 
 def is_lost(node: Node, now: datetime) -> bool:

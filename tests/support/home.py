@@ -21,7 +21,11 @@ DATABASE_VARIABLE = "DMS_TEST_DATABASE_URL"
 # What a developer's shell may carry and no test may depend on.
 FOREIGN = (
     "DATABASE_URL",
+    "DATABASE_URL_FILE",
     "REDIS_URL",
+    "REDIS_URL_FILE",
+    "DMS_URL",
+    "DMS_TOKEN",
     "DMS_PUBLIC_URL",
     "DMS_ALLOWED_HOSTS",
     "DMS_PORT",

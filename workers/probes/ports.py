@@ -13,6 +13,7 @@ import psutil
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
+from node.outside import OUTSIDE
 from workers.executors.base import ExecutorError
 from workers.probes.network import own_address, port_busy
 
@@ -24,6 +25,7 @@ def site_ports() -> dict[int, str]:
         found[int((run / "p2p.port").read_text())] = "the libp2p host of this site"
     with suppress(OSError, ValueError, KeyError, TypeError):
         found[int(json.loads((run / "last.json").read_text())["port"])] = "the web server of this site"
+    found |= {urlsplit(url).port or 0: "the web server of this site" for url in OUTSIDE.site_urls()}
     database, broker = settings.DATABASES["default"], urlsplit(settings.REDIS_URL)
     for host, port, what in (
         (database.get("HOST"), database.get("PORT"), "the database of this site"),

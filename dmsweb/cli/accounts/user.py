@@ -115,10 +115,16 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
     session.show(shown, lambda out: out.line(link))
 
 
-@verb("login-link", help="Create a link that logs in once, without a password.", group=user)
-@click.argument("name", default=ADMIN)
+@verb(
+    "login-link",
+    help="Create a link that logs in once, without a password. Default: admin, or else the first administrator.",
+    group=user,
+)
+@click.argument("name", default="")
 def login_link(session: Session, name: str) -> None:
-    link = _login_link(session, accounts(session), name)
+    services = accounts(session)
+    name = name or services.administrator_name(ADMIN)
+    link = _login_link(session, services, name)
     session.show({"name": name, "login_url": link}, lambda out: out.line(link))
 
 

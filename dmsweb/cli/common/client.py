@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -13,12 +12,12 @@ from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-from capabilities.rules.product import DMS
+from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules import frames
 from deployments.logs.rules.frames import Frame
 from dmsweb.home import Home
-from dmsweb.launch.processes.table import running_pid
+from dmsweb.launch.processes.members import site_urls
 from node.sync_http import httpx
 
 CONNECT_TIMEOUT_S = 5.0
@@ -64,29 +63,28 @@ class Client:
             _check(url, token)
             return cls(url.rstrip("/"), token, False, home)
         try:
-            site = json.loads(home.path("run", "site.json").read_text())
-            found = str(site["url"]).rstrip("/")
-            if running_pid(home) is None:
-                # A killed supervisor left this file. Another program may have the port now and must not get the token.
-                raise ValueError("stale")
+            urls = site_urls(home)
         except PermissionError as error:
             raise Refusal(
                 "not_allowed",
                 f"{error.filename} cannot be read: the site belongs to another user",
                 hint="run this as the user who started the site, or give --url URL --token TOKEN",
             ) from None
-        except (OSError, ValueError, KeyError, TypeError):
-            raise site_down(home) from None
+        if not urls:
+            raise site_down(home)
         if not token:
             try:
                 token = home.path("secrets", "cli-token").read_text().strip()
+            except FileNotFoundError:
+                hint = f"create one with {MANAGE} createsuperuser, or give --token TOKEN"
+                raise Refusal("no_token", "the site has no token of an administrator", hint=hint) from None
             except OSError as error:
                 raise Refusal(
                     "no_token",
                     f"{home.path('secrets', 'cli-token')}: {error.strerror}",
                     hint="run this as the user who started the site, or give --token TOKEN",
                 ) from None
-        return cls(found, token, True, home)
+        return cls(urls[0], token, True, home)
 
     @property
     def trust(self) -> ssl.SSLContext | bool:

@@ -134,7 +134,7 @@ def _wanted_port() -> int | None:
 
 @verb("down", help="Stop all processes of the site.", here=True)
 def down(session: Session) -> None:
-    """Ask the supervisor to stop, and wait until it has ended."""
+    """Ask the processes to stop, and wait until they have ended."""
     stopped = control.stop(session.home)
     session.show({"stopped": stopped}, lambda out: out.line("stopped" if stopped else "was not running"))
 
@@ -150,12 +150,15 @@ def status(session: Session) -> None:
         for name in document["draining"]:
             out.line(f"{name} is draining and takes no new work; {DMS} drain --off ends that")
         state = "ready" if document["ready"] else "starting" if document["running"] else "down"
+        state = "incomplete" if document["missing"] else state
         release = f"  version {document['version']}" if document["version"] else ""
         out.line(f"{state}  {document['url'] or ''}  home {document['home']}{release}".replace("    ", "  "))
         out.line(f"{document['did'] or 'no identity yet'}  {document['peer_id'] or ''}")
         for name, found in document["places"].items():
             place = ", ".join(found["place"].values()) or "location unknown"
             out.line(f"{name}: {place} ({found['from']}: {found['detail']}) {found.get('hint', '')}".rstrip())
+        for name, command in document["missing"].items():
+            out.line(f"no {name} process runs; start one with: {command}")
         if document["network"]:
             out.line(f"no libp2p network: {document['network']}")
         rows = [
@@ -231,9 +234,10 @@ def doctor(session: Session) -> None:
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def test(session: Session, database: str, long: bool, arguments: tuple[str, ...]) -> None:
     """Run pytest and exit with its exit code."""
-    from dmsweb.launch.testing.run import databases, run_tests
+    from dmsweb.launch.testing.run import databases, run_tests, set_up
 
     _checkout_only()
+    set_up()
     session.exit(run_tests(arguments, databases(database), long=long))
 
 

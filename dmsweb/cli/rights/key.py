@@ -17,7 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import table
 from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.launch.processes.table import running_pid
+from dmsweb.launch.processes.members import site_runs
 
 _LARGEST = 16_384
 # The name of the node's own key, which a running site keeps in memory.
@@ -159,7 +159,7 @@ def _store(session: Session, name: str, secret: PrivateKey, force: bool) -> None
 
 def _spare_node(session: Session, name: str) -> None:
     """Refuse to delete or replace the key of a running site: its database and its peers know the node by this key."""
-    if name == NODE_KEY and running_pid(session.home) is not None:
+    if name == NODE_KEY and site_runs(session.home):
         raise Refusal(
             "key_in_use", f"{name} is the key of the running site", hint=f"stop the site with {DMS} down"
         )

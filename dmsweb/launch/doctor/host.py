@@ -19,7 +19,7 @@ from dmsweb.home import Home
 from dmsweb.launch.broker import broker_program
 from dmsweb.launch.doctor.check import TIMEOUT_S, Check
 from dmsweb.launch.doctor.containers import engine_folder
-from dmsweb.launch.processes import table
+from dmsweb.launch.processes import members, table
 from dmsweb.launch.report import StartFault
 
 GIB = 1 << 30
@@ -109,6 +109,8 @@ def port(home: Home, wanted: int | None) -> Check:
     site = table.read_json(home.path("run", "site.json"))
     if site and table.running_pid(home):
         return Check("ports", True, f"the site listens on {site.get('bind')} port {site.get('port')}")
+    if urls := members.site_urls(home):
+        return Check("ports", True, f"the site listens at {' and '.join(urls)}")
     asked = os.environ.get("DMS_PORT", "")
     wanted = wanted or (int(asked) if asked.isdecimal() else None)
     number = wanted or int(table.read_json(home.path("run", "last.json")).get("port", 8765))

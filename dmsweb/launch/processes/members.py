@@ -23,13 +23,18 @@ SUPERVISED = "DMS_SUPERVISED"
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One process. `migrations` is the hash of those that its code has, and `url` the address of a web process."""
+    """One process. `migrations` is the hash of those that its code has, and `url` the address of a web process.
+
+    `name` is web, worker, beat or worker+beat. `master` is the pid of a process that would replace this one when it
+    ends, as uvicorn's first does with --workers.
+    """
 
     name: str
     pid: int
     start_ticks: int | None
     version: str
     migrations: str
+    master: int | None
     url: str = ""
 
     @property
@@ -37,15 +42,27 @@ class Member:
         """Whether the pid means this process here. In another container it means another one, or none."""
         return table.start_ticks(self.pid) == self.start_ticks
 
+    @property
+    def head(self) -> int:
+        """The pid that stops this process for good. That of a master which was killed may be another's by now."""
+        with suppress(OSError):
+            if f"\nPPid:\t{self.master}\n" in Path(f"/proc/{self.pid}/status").read_text():
+                return self.master or self.pid
+        return self.pid
+
 
 def supervised() -> bool:
     """Say whether a supervisor has started this process."""
     return SUPERVISED in os.environ
 
 
-def enter(home: Home, name: str, migrations: str, url: str = "") -> Path:
+def enter(home: Home, name: str, migrations: str) -> Path:
     """Record this process until it ends, or until its file is deleted; return that file."""
-    member = Member(name, os.getpid(), table.start_ticks(os.getpid()), version(), migrations, url)
+    import multiprocessing  # imported here because the command line only reads records
+
+    master = multiprocessing.parent_process()
+    pid = os.getpid()
+    member = Member(name, pid, table.start_ticks(pid), version(), migrations, master.pid if master else None)
     folder = home.path("run", "members")
     folder.mkdir(mode=0o700, exist_ok=True)
     # The file gets its name when it is locked and complete, so that nobody takes it for that of an ended process.
@@ -54,6 +71,12 @@ def enter(home: Home, name: str, migrations: str, url: str = "") -> Path:
     fcntl.flock(handle, fcntl.LOCK_EX)
     os.write(handle, json.dumps(asdict(member)).encode())
     return draft.rename(draft.with_suffix(".json"))
+
+
+def listens(file: Path, url: str) -> None:
+    """Add the address to the record of a web process. The text grows in one write, and the lock stays with the file."""
+    with file.open("r+") as opened:
+        opened.write(json.dumps(table.read_json(file) | {"url": url}))
 
 
 def lives(file: Path) -> bool:

@@ -20,10 +20,12 @@ def check() -> None:
     import django
     from django.conf import settings
     from django.core.management import call_command
+    from django.core.management.commands.check import Command as CheckCommand
 
     django.setup()
     call_command("makemigrations", check_changes=True, dry_run=True)
-    call_command("check", deploy=True, fail_level="WARNING")
+    # Django's own command leaves out the checks of a running site.
+    call_command(CheckCommand(), deploy=True, fail_level="WARNING")
     # The document is written on a site without HTTPS, whose cookie has no prefix.
     settings.SESSION_COOKIE_NAME = settings.SESSION_COOKIE_NAME.removeprefix("__Host-")
     with tempfile.TemporaryDirectory(prefix="dms-openapi-") as folder:

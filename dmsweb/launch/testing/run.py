@@ -37,7 +37,6 @@ def run_tests(arguments: Sequence[str], on: Sequence[str] = ("sqlite",), *, long
     The last line of the output is pytest's summary. On PostgreSQL only tests run that use the database of their
     process. `long`: run the long tests, too, and try all examples.
     """
-    set_up()
     if long:
         os.environ[LONG_VARIABLE] = "1"
     folder = Path(tempfile.mkdtemp(prefix="dms-tests-"))

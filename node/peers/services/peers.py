@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import ssl
 import time
@@ -21,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors.registry import Call
 from node.machine.services.hardware import node_event
 from node.models import Node, Peer, PeerEvent
+from node.outside import OUTSIDE
 from node.pages.live import changed
 from node.peers.exclusions import check_not_ended, forget
 from node.peers.rules.addresses import AddressRecord, clock_words, place_check
@@ -48,10 +48,7 @@ def told_addresses() -> list[str]:
     if not said and settings.DMS_PUBLIC_URL:
         said = [settings.DMS_PUBLIC_URL]
     if not said:
-        try:
-            said = [str(json.loads(settings.DMS_HOME.path("run", "site.json").read_text())["url"])]
-        except (OSError, ValueError, KeyError, TypeError):
-            said = []
+        said = OUTSIDE.site_urls()[:1]
     return [place_check(address) for address in said]
 
 

@@ -1,0 +1,69 @@
+"""Django's system checks of what a site still lacks, each with the command that mends it.
+
+Only `check` and `runserver` register them. They ask the database, Redis and the engine, which would slow every other
+command, and an error among them would stop the very command that mends it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from importlib.util import find_spec
+from typing import Any
+
+from django.core import checks
+from django.core.checks import CheckMessage
+
+from capabilities.rules.product import INSTALLED
+from capabilities.rules.refusal import Refusal
+from dmsweb.launch import optional
+from dmsweb.launch.control import COMMANDS
+from dmsweb.launch.doctor import containers, host
+from dmsweb.setup.completeness import passing_lack, static_lack
+from node.peers.rules import hosting
+from node.periodic.lease import living_beat
+from node.selectors import host_node
+from node.workers.selectors import WITHOUT_WORKER, node_state
+
+TAG = "site"
+
+
+def register() -> None:
+    """Add these checks to those of this process."""
+    for check in (site, machine):
+        checks.register(check, TAG)
+
+
+def site(**_: Any) -> list[CheckMessage]:
+    """Check the tables, the key and the home, and then the processes."""
+    try:
+        lack = passing_lack()
+    except Refusal as refusal:
+        return [checks.Error(refusal.detail, refusal.hint, id="dmsweb.E001")]
+    if lack:
+        return [checks.Warning(lack.detail, lack.hint, id="dmsweb.W001")]
+    return list(_processes())
+
+
+def _processes() -> Iterator[CheckMessage]:
+    if node_state(host_node()) in WITHOUT_WORKER:
+        text = "no worker runs, so nothing starts or stops"
+        yield checks.Warning(text, f"run {COMMANDS['worker']}", id="dmsweb.W002")
+    elif not living_beat():
+        text = "no beat runs, so nothing is measured, tried again or cleaned up"
+        yield checks.Warning(text, f"run {COMMANDS['beat']}", id="dmsweb.W003")
+
+
+def machine(**_: Any) -> list[CheckMessage]:
+    """Check the static files, Redis, the container engine and the packages of libp2p."""
+    found: list[CheckMessage] = []
+    if lack := static_lack():
+        found.append(checks.Warning(lack.detail, lack.hint, id="dmsweb.W004"))
+    for number, check in (("W005", host.broker()), ("W006", containers.engine())):
+        if not check.ok:
+            text = f"{check.name}: {check.detail}; {check.cost}"
+            found.append(checks.Warning(text, check.hint, id=f"dmsweb.{number}"))
+    if hosting.wanted() and find_spec("libp2p") is None:
+        install = f"run pip install -r {optional.LOCK}, which needs gcc, libgmp-dev and python3-dev"
+        hint = f"{optional.hint() if INSTALLED else install}; or set DMS_P2P=off"
+        found.append(checks.Info(f"libp2p is not installed: {hosting.WITHOUT}", hint, id="dmsweb.I007"))
+    return found

@@ -1,0 +1,45 @@
+"""A web process, a worker or beat becomes a process of its site. Under `./dms up`, the supervisor has seen to that."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from django.conf import settings
+from django.db import connections
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.database import schema
+from dmsweb.launch.keeper import broker_ensure
+from dmsweb.launch.processes import members
+from dmsweb.launch.report import StartFault
+from dmsweb.setup.completeness import refuse_incomplete
+
+
+def site_enter(name: str) -> Path | None:
+    """Let `./dms` know this process, and find or start Redis; return the process' record. Raises Refusal."""
+    if members.supervised():
+        return None
+    # Files for workloads get their mode explicitly.
+    os.umask(0o077)
+    home = settings.DMS_HOME
+    record = members.enter(home, name, schema.fingerprint())
+    try:
+        broker_ensure(home, record)
+    except StartFault as fault:
+        raise Refusal("no_broker", fault.detail, status=503, hint=fault.hint) from None
+    return record
+
+
+def beat_enter() -> None:
+    """Enter as beat. Raises SystemExit with the reason if it cannot work."""
+    # The worker that runs a beat of its own has entered for both.
+    if os.environ.setdefault("DMS_PROCESS", "beat") != "beat" or members.supervised():
+        return
+    try:
+        refuse_incomplete()
+        site_enter("beat")
+    except Refusal as refusal:
+        raise SystemExit(refusal.told) from None
+    finally:
+        connections.close_all()

@@ -1,0 +1,155 @@
+"""The start of a web process under any ASGI server, and its answer while the site lacks something."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import resource
+import time
+import warnings
+from pathlib import Path
+
+import psutil
+from django.conf import settings
+from django.template.loader import render_to_string
+
+from capabilities.rules.product import MANAGE
+from capabilities.rules.refusal import Refusal
+from dmsweb.api.limits import Application, Receive, Scope, Send, refuse
+from dmsweb.env import env_int
+from dmsweb.launch.listen import site_url
+from dmsweb.launch.processes import members
+from dmsweb.setup.completeness import passing_lack, static_lack
+from dmsweb.setup.entering import site_enter
+from node.logger import services as log_settings
+
+logger = logging.getLogger(__name__)
+FILES = 65_536
+AGAIN_S = 1.0
+# Uvicorn logs these messages as faults, though they are none here.
+HARMLESS = (
+    # A server may ignore the offer, and some clients make it with every request.
+    "Unsupported upgrade request.",
+    # ASGI has no other way to break a response off, as the site does when a right ends or a service fails.
+    "ASGI callable returned without completing response.",
+)
+
+
+class WebProcess:
+    """ASGI middleware that answers the lifespan protocol, and every request with 503 until the site is complete."""
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+        self._lack: Refusal | None = None
+        self._unstyled: Refusal | None = None
+        self._looked_at = 0.0
+        # This process' record, as long as it lacks the address.
+        self._record: Path | None = None
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass a request on, or say what is missing."""
+        if scope["type"] == "lifespan":
+            await self._live(receive, send)
+            return
+        self._find_address()
+        if self._lack and time.monotonic() > self._looked_at + AGAIN_S:
+            self._looked_at = time.monotonic()
+            await asyncio.to_thread(self._look_again)
+        lack = self._lack or (self._unstyled if self._unstyled and _wants_page(scope) else None)
+        if lack is None or scope["path"] == "/livez":
+            await self._application(scope, receive, send)
+        elif scope["type"] == "websocket":
+            await send({"type": "websocket.close"})
+        else:
+            await _say(lack, scope, send)
+
+    async def _live(self, receive: Receive, send: Send) -> None:
+        await receive()
+        try:
+            await asyncio.to_thread(self._start)
+        except Refusal as refusal:
+            await send({"type": "lifespan.startup.failed", "message": refusal.told})
+            return
+        await send({"type": "lifespan.startup.complete"})
+        waiting = asyncio.create_task(self._await_address())
+        await receive()
+        waiting.cancel()
+        await send({"type": "lifespan.shutdown.complete"})
+
+    def _start(self) -> None:
+        _allow_files()
+        logging.getLogger("uvicorn.error").addFilter(lambda record: record.msg not in HARMLESS)
+        # WhiteNoise gives Django such iterators, and its files are small.
+        warnings.filterwarnings("ignore", "StreamingHttpResponse must consume synchronous iterators")
+        if not members.supervised():
+            os.environ.setdefault("DMS_PROCESS", "web")
+            self._lack, self._unstyled = passing_lack(), static_lack()
+            if lack := self._lack or self._unstyled:
+                logger.warning("pages answer 503: %s", lack.told)
+            self._record = site_enter("web")
+        log_settings.start()
+
+    def _look_again(self) -> None:
+        try:
+            self._lack = passing_lack()
+        except Refusal as refusal:
+            self._lack = refusal
+
+    async def _await_address(self) -> None:
+        """The server begins to listen after the startup, and ASGI tells the application nothing of it."""
+        for _ in range(100):
+            if self._record is None:
+                return
+            await asyncio.sleep(0.05)
+            self._find_address()
+        self._record = None  # it listens on a unix socket
+
+    def _find_address(self) -> None:
+        if self._record is None:
+            return
+        sockets = psutil.Process().net_connections("tcp")
+        if found := sorted(one.laddr for one in sockets if one.status == psutil.CONN_LISTEN):
+            bind, port = found[0]
+            _adopt(bind, port)
+            members.listens(self._record, site_url(bind, port, "https" if settings.DMS_TLS_SELF else "http"))
+            self._record = None
+
+
+def _adopt(bind: str, port: int) -> None:
+    """Complete the settings, before the first request, with what `./dms up` tells its processes in advance."""
+    if bind not in ("0.0.0.0", "::"):
+        settings.ALLOWED_HOSTS.append(f"[{bind}]" if ":" in bind else bind)
+    # Web processes behind one proxy have different ports, and must have the same cookies.
+    if not env_int("DMS_PORT", 0) and not settings.DMS_PUBLIC_URL:
+        settings.DMS_PORT = port
+        for name in ("SESSION_COOKIE_NAME", "CSRF_COOKIE_NAME"):
+            setattr(settings, name, f"{getattr(settings, name).rpartition('_')[0]}_{port}")
+
+
+def _allow_files() -> None:
+    """Raise the limit of open files. With the usual 1,024, one person's part of the connections would take them all."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = FILES if hard == resource.RLIM_INFINITY else min(FILES, hard)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def _wants_page(scope: Scope) -> bool:
+    """Say whether the answer would be a page, which needs the static files."""
+    html = b"text/html" in dict(scope["headers"]).get(b"accept", b"")
+    return html or not scope["path"].startswith(("/api/", "/ws/", "/readyz", "/metrics"))
+
+
+async def _say(lack: Refusal, scope: Scope, send: Send) -> None:
+    if lack.code not in ("no_static_files", "not_migrated"):
+        # Anybody may ask, and the reason names hosts and folders.
+        lack = Refusal(lack.code, "the site cannot use its database", status=503, hint=f"run {MANAGE} check")
+    if not _wants_page(scope):
+        await refuse(send, lack)
+        return
+    headers = [(b"content-type", b"text/html; charset=utf-8"), (b"connection", b"close")]
+    await send({"type": "http.response.start", "status": lack.status, "headers": headers})
+    await send(
+        {"type": "http.response.body", "body": render_to_string("503.html", {"refusal": lack}).encode()}
+    )

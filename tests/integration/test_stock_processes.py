@@ -1,0 +1,192 @@
+"""Web processes, workers and beat without a supervisor: their Redis, `./dms` beside them, and what they lack."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+from collections.abc import Iterator
+
+import httpx
+import pytest
+import redis
+
+from dmsweb.home import Home
+from dmsweb.launch import keeper
+from dmsweb.launch.broker import broker_answers, broker_url
+from dmsweb.launch.processes import members
+from dmsweb.launch.report import StartFault
+from tests.support.migrated import tables_give
+from tests.support.services import free_port, wait_for
+from tests.support.stock import Stock, ending, interrupt
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+def stock(tmp_path) -> Iterator[Stock]:
+    with ending(Stock(tmp_path / "home")) as made:
+        tables_give(made.home)
+        yield made
+
+
+def redis_pid(home: Home) -> int:
+    try:
+        with redis.Redis.from_url(broker_url(home)) as client:
+            return int(client.info()["process_id"])
+    except redis.ConnectionError:
+        return 0
+
+
+def get(stock: Stock, path: str) -> httpx.Response:
+    url = wait_for(lambda: stock.site.document["url"], what="the address")
+    return httpx.get(f"{url}{path}", trust_env=False, timeout=60)
+
+
+def test_redis_runs_until_the_last_process_ends_and_outlives_its_keeper(tmp_path):
+    home = Home(tmp_path)
+    home.create()
+    first, second, third = records = [members.enter(home, "worker", "") for _ in range(3)]
+    try:
+        for record in records:
+            keeper.broker_ensure(home, record)
+        before = redis_pid(home)
+        with pytest.raises(StartFault, match="already running, without a supervisor"):
+            keeper.broker_take(home)
+        first.unlink()
+        with open(f"/proc/{before}/stat") as stat:  # noqa: PTH123
+            os.kill(int(stat.read().rpartition(")")[2].split()[1]), signal.SIGKILL)
+        after = wait_for(lambda: (pid := redis_pid(home)) != before and pid, what="another keeper's Redis")
+        os.kill(after, signal.SIGKILL)
+        wait_for(lambda: redis_pid(home) not in (0, after), what="Redis again")
+    finally:
+        for record in (first, second, third):
+            record.unlink(missing_ok=True)
+    with keeper.broker_take(home):
+        assert not broker_answers(home)
+
+
+def test_plain_uvicorn_says_what_is_missing_and_knows_its_port(stock):
+    web = stock.start("uvicorn dmsweb.asgi:application --port 0")
+    stock.says(web, "Uvicorn running")
+    for path in ("/login/", "/api/v1/nodes/", "/readyz"):
+        answer = get(stock, path)
+        assert answer.status_code == 503 and "manage.py migrate" in answer.text
+    assert get(stock, "/livez").status_code == 200
+    stock.manage("migrate")
+    wait_for(lambda: get(stock, "/readyz").status_code == 200, what="the complete site")
+    assert f"dms_csrf_{stock.site.url.rpartition(':')[2]}" in get(stock, "/login/").cookies
+    assert list(stock.site.document["missing"]) == ["worker", "beat"]
+    assert stock.site.json("down") == {"stopped": True}
+    web.wait(60)
+    wait_for(lambda: not broker_answers(Home(stock.home)), what="the end of Redis")
+
+
+@pytest.mark.long
+def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them(stock, tmp_path):
+    assert "manage.py migrate" in refusal_of(stock, "celery -A dmsweb beat")
+    stock.manage("migrate")
+    stock.superuser("kim")
+    home, site, port = Home(stock.home), stock.site, free_port()
+    lines = (
+        f"python manage.py runserver {port} --noreload",
+        "celery -A dmsweb worker",
+        "celery -A dmsweb beat",
+    )
+    web, worker, beat = map(stock.start, lines)
+    wait_for(lambda: site.document["ready"] and not site.document["missing"], timeout_s=240, what="all three")
+    before = redis_pid(home)
+    wait_for(
+        lambda: "dms_tasks_total{" in site.ask("/dms/node/metrics/get")["Text"], what="the worker's counts"
+    )
+    assert site.json("user", "login-link")["login_url"].startswith(f"http://127.0.0.1:{port}/")
+    assert f":{port}" in site.cli("invite").stdout + site.cli("doctor").stdout
+    site.cli("backup", str(tmp_path / "saved"))
+    assert site.json("restore", str(tmp_path / "saved"), check=False)["title"] == "site runs"
+    assert "already running" in site.up().stdout
+
+    assert interrupt(web) == 0
+    assert "without a supervisor" in site.up(check=False).stderr
+    beat.kill()
+    beat.wait()
+    stock.says(stock.start("celery -A dmsweb inspect ping --timeout 10"), "pong")
+    assert redis_pid(home) == before
+    site.cli("down")
+    worker.wait(60)
+    wait_for(lambda: not broker_answers(home), what="the end of Redis")
+
+
+@pytest.mark.long
+def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
+    stock.site.up()
+    url, home, port = stock.site.url, Home(stock.home), free_port()
+    before = redis_pid(home)
+    stock.says(stock.start(f"python manage.py runserver {port} --noreload"), "startup complete")
+    assert (stock.site.url, redis_pid(home)) == (url, before)
+    (supervisor,) = [one["pid"] for one in stock.site.processes if one["name"] == "supervisor"]
+    os.kill(supervisor, signal.SIGTERM)
+    wait_for(lambda: redis_pid(home) not in (0, before), what="the keeper's Redis")
+    wait_for(lambda: stock.site.url == f"http://127.0.0.1:{port}", what="the other address")
+    assert get(stock, "/readyz").status_code == 200
+
+
+@pytest.mark.long
+def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
+    stock.settings["REDIS_URL"] = redis_url
+    stock.manage("migrate")
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        assert "is in use" in refusal_of(stock, f"python manage.py runserver {taken.getsockname()[1]}")
+    # Django watches the module of the settings, so no file of the checkout has to change.
+    changing = stock.home.parent / "changing.py"
+    changing.write_text("from dmsweb.settings import *\n")
+    port = free_port()
+    web = stock.start(f"python manage.py runserver {port} --settings changing --pythonpath {changing.parent}")
+    stock.says(web, "startup complete")
+    wait_for(lambda: changing.touch() or "reloading" in stock.output(web), what="the reload", every_s=0.5)
+    stock.says(web, "startup complete", times=2)
+    assert get(stock, "/readyz").status_code == 200
+    assert not broker_answers(Home(stock.home))
+    assert interrupt(web) == 0
+    wait_for(lambda: not stock.site.document["running"], what="the end of the reloader's child")
+
+
+@pytest.mark.long
+def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_spare_url):
+    settings = {"DATABASE_URL": postgres_spare_url}
+    Stock(tmp_path / "real", settings).manage("migrate")
+    port = free_port()
+    with ending(Stock(tmp_path / "other", settings)) as other:
+        for line in (
+            f"python manage.py runserver {port}",
+            f"uvicorn dmsweb.asgi:application --port {port}",
+            "celery -A dmsweb worker",
+            "celery -A dmsweb beat",
+            "python manage.py check",
+        ):
+            assert "share one home" in refusal_of(other, line), line
+
+
+@pytest.mark.long
+def test_down_stops_uvicorn_with_all_its_workers(stock):
+    stock.manage("migrate")
+    web = stock.start(f"uvicorn dmsweb.asgi:application --port {free_port()} --workers 2")
+    stock.says(web, "startup complete", times=2)
+    assert get(stock, "/readyz").status_code == 200
+    stock.site.cli("down")
+    assert web.wait(60) == 0
+
+
+def refusal_of(stock: Stock, line: str) -> str:
+    process = stock.start(line)
+    assert process.wait(240) != 0
+    assert "Traceback" not in stock.output(process)
+    return stock.output(process)
+
+
+@pytest.mark.long
+def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
+    stock = Stock(tmp_path / "home")
+    said = stock.manage("test", "tests.unit.test_layout", "-k", "twenty_files", "--failfast", "-v", "2")
+    assert "test_a_folder_has_at_most_twenty_files PASSED" in said and "1 passed" in said
+    assert "no tests are called nosuch" in stock.manage("test", "nosuch", code=1)
+    assert not stock.home.exists()
