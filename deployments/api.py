@@ -1,18 +1,20 @@
-"""REST resources of deployments and their timelines. They are read-only: behaviors make all changes."""
+"""REST resources of deployments and their timelines."""
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, ClassVar
 
 from django.db.models import Q, QuerySet
 from django.utils.functional import cached_property
 from rest_framework import serializers, viewsets
-from rest_framework.decorators import action
+from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
 
 from capabilities.caller import identity_of
 from capabilities.paging import under
+from capabilities.rules.refusal import Refusal
 from deployments.manifest import manifest_of
 from deployments.messages import PUBLIC_SAYS
 from deployments.models import (
@@ -33,7 +35,8 @@ from deployments.selectors import (
 )
 from deployments.services.unconfirmed_ends import unreached
 from node.models import DOCUMENTS as NODE_DOCUMENTS
-from node.pages.lists import Exported, page_of
+from node.pages.lists import Exported, listed, page_of
+from node.pages.verbs import Members, Verb, Verbs
 from node.peers.selectors.names import SiteNames
 
 
@@ -138,6 +141,7 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
 class DeploymentDetailSerializer(DeploymentSerializer):
     """A deployment with its ensemble, its manifest and the reasons for its status."""
 
+    team = serializers.CharField(read_only=True, allow_null=True, help_text="The team that shares it.")
     manifest = serializers.SerializerMethodField()
     price = serializers.SerializerMethodField(
         help_text="The sum of its bids for an hour: amounts by currency, unpriced (parts without a price), words."
@@ -168,6 +172,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     class Meta(DeploymentSerializer.Meta):
         fields = (
             *DeploymentSerializer.Meta.fields,
+            "team",
             "reasons",
             "unreached",
             "warnings",
@@ -189,14 +194,23 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
         fields = ("id", "at", "deployment_id", "allocation_id", "actor", "kind", "text", "data")
 
 
-class DeploymentViewSet(viewsets.ReadOnlyModelViewSet[Deployment]):
-    """Deployments."""
+class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
+    """Deployments: ensembles that were submitted, by you or by those who share them with you."""
 
     capability: ClassVar = {"events": "/dms/node/deployment/info", "": "/dms/node/deployment/list"}
+    verbs: ClassVar = {
+        "create": Verb("/dms/node/deployment/new"),
+        "stop": Verb("/dms/node/deployment/shutdown"),
+        "start": Verb("/dms/node/deployment/start"),
+        "restart": Verb("/dms/node/allocation/restart"),
+        "partial_update": Verb("/dms/node/deployment/team"),
+        "destroy": Verb("/dms/node/deployment/delete"),
+    }
+    addressed = ("id",)
     serializer_class = DeploymentSerializer
     queryset = Deployment.objects.none()
     # An id, a name or `owner/name`. A last part `events` is the action, so that name needs `events/?owner=`.
-    lookup_value_regex = "[^/]+(?:/(?!events/?$)[^/]+)*"
+    lookup_value_regex = "[^/]+(?:/[^/]+)*"
     filterset_fields: ClassVar = {
         "status": ["exact", "in"],
         "outcome": ["exact", "in"],
@@ -226,12 +240,39 @@ class DeploymentViewSet(viewsets.ReadOnlyModelViewSet[Deployment]):
         """Return the serializer of a list or of one deployment."""
         return DeploymentDetailSerializer if self.action == "retrieve" else super().get_serializer_class()
 
-    def get_object(self) -> Deployment:
-        """Return a deployment by its id, the beginning of its id, its name, or `owner/name`."""
-        owner, key = self.request.query_params.get("owner"), self.kwargs["pk"]
-        return deployment_get(identity_of(self.request), f"{owner}/{key}" if owner else key)
+    @property
+    def key(self) -> str:
+        """The deployment's id, the beginning of its id, its name, or `owner/name`."""
+        owner = self.request.query_params.get("owner") if self.detail else ""
+        return f"{owner}/{super().key}" if owner else super().key
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=EventSerializer)
+    def get_object(self) -> Deployment:
+        """Return the deployment of the address."""
+        return deployment_get(identity_of(self.request), self.key)
+
+    def made(self, members: Members, result: Members) -> tuple[str, bool]:
+        """Return the id of the new deployment."""
+        return result["ensemble_id"], True
+
+    def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
+        """Take `OWNER/stop` for a deployment called like an action, if there is one: actions have only POST."""
+        name = self.action_map.get("post")
+        meant = {"GET": "retrieve", "HEAD": "retrieve", "PATCH": "partial_update", "DELETE": "destroy"}
+        if self.detail and name and request.method in meant:
+            self.kwargs["pk"] = f"{super().key}/{name}"
+            if self._exists():
+                self.action = meant[request.method]
+                self.check_permissions(request)
+                response: Response = getattr(self, self.action)(request)
+                return response
+        raise MethodNotAllowed(request.method)
+
+    def _exists(self) -> bool:
+        with suppress(Refusal):
+            return bool(self.get_object())
+        return False
+
+    @listed(EventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:
         """List the deployment's timeline, oldest first."""
         return page_of(self, self.get_object().events.order_by("at", "id"))

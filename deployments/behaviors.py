@@ -9,13 +9,14 @@ from django.db import transaction
 from django.db.models import TextField, Value
 from django.db.models.fields.json import KeyTextTransform
 from django.db.models.lookups import Exact
-from pydantic import Field
+from pydantic import AliasChoices, Field
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import messages, outside
+from deployments.allocation.selectors import current
 from deployments.allocation.services.control import allocation_start_ask
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
@@ -104,7 +105,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
             f"SortBy: deployments cannot be sorted by {field!r}",
             hint=f"one of {', '.join(SORTABLE)}",
         )
-    unknown = [name for name in request.status if name not in states.ARROWS]
+    unknown = [name for name in request.status if name not in (*states.ARROWS, *messages.ORIGINAL_STATES)]
     if unknown:
         raise Refusal(
             "invalid_request",
@@ -137,10 +138,12 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
 
 @behavior(
     "/dms/node/deployment/status",
-    request=messages.DeploymentRequest,
+    request=messages.DeploymentStatusRequest,
     response=messages.DeploymentStatusResponse,
 )
-def deployment_status(call: Call, request: messages.DeploymentRequest) -> messages.DeploymentStatusResponse:
+def deployment_status(
+    call: Call, request: messages.DeploymentStatusRequest
+) -> messages.DeploymentStatusResponse:
     """Return the status of a deployment and the reason for it."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     return messages.DeploymentStatusResponse(
@@ -150,7 +153,13 @@ def deployment_status(call: Call, request: messages.DeploymentRequest) -> messag
         error=deployment.reason,
         queue=_queue(deployment),
         public=_public(deployment.pk),
+        usage=_usage(call, list(deployment.allocations.all())) if request.include_usage else None,
     )
+
+
+def _usage(call: Call, allocations: list[Allocation]) -> dict[str, dict[str, Any]]:
+    figures = current(allocations, call.now)
+    return {str(row): figures[row.pk] for row in allocations}
 
 
 def _public(deployment_id: str) -> list[dict[str, Any]] | None:
@@ -266,6 +275,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
             for row in deployment.events.values("at", "actor", "kind", "text", "data")
         ],
         logs=logs,
+        usage=_usage(call, allocations) if request.include_usage else None,
         queue=_queue(deployment),
     )
 
@@ -328,9 +338,9 @@ SHOWN = 1_000
 
 
 class DeleteRequest(Message):
-    """A deployment, by id or name."""
+    """A deployment, by id or name. The original calls the member `orchestrator_id`."""
 
-    id: str = Field(alias="ID")
+    id: str = Field(alias="ID", validation_alias=AliasChoices("ID", "orchestrator_id"))
 
 
 class DeleteResponse(Message):

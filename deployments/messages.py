@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Any, Literal
 
-from pydantic import Field
+from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import point
 from deployments.logs.rules.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
@@ -18,6 +18,13 @@ PUBLIC_SAYS = (
 )
 OUTCOME_SAYS = f"How the deployment has ended: {', '.join(OUTCOMES)}; left out until it ends."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
+USAGE_SAYS = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
+# The original writes a status as its place in this order.
+ORIGINAL_STATES = (
+    "Preparing", "Generating", "Committing", "Provisioning", "Running", "Updating", "Failed", "ShuttingDown",
+    "Completed",
+)  # fmt: skip
+GO_ZEROS = (0, "", "0001-01-01T00:00:00Z")
 UNREACHED_SAYS = "Sites and nodes that could not be told yet to stop their part of the deployment."
 
 
@@ -95,7 +102,7 @@ class DeploymentListRequest(Message):
     """Filters, order and page of the list; every member is optional."""
 
     metadata: dict[str, str] = Field(default_factory=dict, alias="Metadata")
-    limit: int = Field(100, alias="Limit", ge=1, le=1000)
+    limit: int = Field(100, alias="Limit", ge=0, le=1000, description="0: the default.")
     offset: int = Field(0, alias="Offset", ge=0)
     status: list[str] = Field(default_factory=list, alias="Status")
     created_after: str | None = Field(None, alias="CreatedAfter", description="RFC 3339.")
@@ -105,6 +112,20 @@ class DeploymentListRequest(Message):
     sort_by: str = Field(
         "-created_at", alias="SortBy", description="A field; with `-` before it, descending."
     )
+
+    @field_validator("limit", "sort_by", "created_before", "updated_before")
+    @classmethod
+    def _default_for_zero(cls, value: int | str | None, info: ValidationInfo) -> Any:
+        """Go writes the zero value of a member that was never set."""
+        return cls.model_fields[str(info.field_name)].default if value in GO_ZEROS else value
+
+    @field_validator("status", mode="before", json_schema_input_type=list[str | int])
+    @classmethod
+    def _named(cls, value: Any) -> Any:
+        numbered = dict(enumerate(ORIGINAL_STATES))
+        if not isinstance(value, list):
+            return value
+        return [numbered.get(one, str(one)) if isinstance(one, int) else one for one in value]
 
 
 class DeploymentListResponse(Message):
@@ -126,6 +147,12 @@ class DeploymentRequest(Message):
     id: str = Field(alias="ID")
 
 
+class DeploymentStatusRequest(DeploymentRequest):
+    """A deployment, by id or name, and whether the answer includes what it uses."""
+
+    include_usage: bool = Field(False, alias="IncludeUsage")
+
+
 class QueuePlace(Message):
     """The deployment's place in the queue, the length of the queue, and since and until when the deployment waits."""
 
@@ -145,6 +172,7 @@ class DeploymentStatusResponse(Message):
     error: str = Field("", alias="Error")
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
+    usage: dict[str, dict[str, Any]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
 
 
 class DeploymentManifestResponse(Message):
@@ -217,10 +245,9 @@ class DeploymentLogsResponse(Message):
     )
 
 
-class DeploymentInfoRequest(Message):
+class DeploymentInfoRequest(DeploymentStatusRequest):
     """A deployment, by id or name, and what the answer includes."""
 
-    id: str = Field(alias="ID")
     include_logs: bool = Field(False, alias="IncludeLogs")
     allocation_names: list[str] = Field(default_factory=list, alias="AllocationNames")
 
@@ -239,6 +266,7 @@ class DeploymentInfoResponse(Message):
     allocations: list[dict[str, Any]] = Field(alias="Allocations")
     events: list[dict[str, Any]] = Field(alias="Events")
     logs: dict[str, dict[str, str]] | None = Field(None, alias="Logs")
+    usage: dict[str, dict[str, Any]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     error: str = Field("", alias="Error")
 

@@ -41,6 +41,7 @@ OWN_QUERIES = frozenset(
         "pages_deployments",
         "pages_requests",
         "pages_sites",
+        "rest_document",
         "rest_filtering",
         "rest_resources",
         "retention",

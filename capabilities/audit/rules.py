@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import math
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -118,6 +119,8 @@ SECRET = re.compile(
 VARIABLES = re.compile(r"^env(ironment)?$", re.IGNORECASE)
 # scheme://name:password@host
 CREDENTIALS = re.compile(r"(\b[a-z][a-z0-9+.-]{0,20}://[^\s/:@\"']{0,200}):[^\s/@\"']{1,500}@", re.IGNORECASE)
+# PostgreSQL stores no NUL, and UTF-8 has no half of a surrogate pair, which JSON can write.
+UNSTORABLE = re.compile("[\x00\ud800-\udfff]")
 REMOVED = "(removed)"
 DEPTH_MAX = 64
 
@@ -128,7 +131,7 @@ def clean(value: Any, depth: int = 0) -> Any:
         return "(too deep)"
     if isinstance(value, Mapping):
         return {
-            str(key).replace("\x00", ""): _member(str(key), item, depth + 1) for key, item in value.items()
+            UNSTORABLE.sub("", str(key)): _member(str(key), item, depth + 1) for key, item in value.items()
         }
     if isinstance(value, list | tuple):
         return [clean(item, depth + 1) for item in value]
@@ -136,10 +139,11 @@ def clean(value: Any, depth: int = 0) -> Any:
         # A text of several lines may be a document with secrets, such as an ensemble with its environment.
         if "\n" in value:
             return f"({len(value)} characters)"
-        return CREDENTIALS.sub(rf"\1:{REMOVED}@", value.replace("\x00", ""))
+        return CREDENTIALS.sub(rf"\1:{REMOVED}@", UNSTORABLE.sub("", value))
     if isinstance(value, bytes):
         return f"({len(value)} bytes)"
-    return value if isinstance(value, int | float | bool) or value is None else str(value)
+    finite = isinstance(value, float) and math.isfinite(value)
+    return value if finite or isinstance(value, int) or value is None else str(value)
 
 
 def _member(name: str, value: Any, depth: int) -> Any:

@@ -1,4 +1,4 @@
-"""Read-only REST resources of allocations, and of the tombstones that remain of deleted ones."""
+"""REST resources of allocations, and of the tombstones that remain of deleted ones."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from deployments.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.browse.services import Place
 from deployments.exec.services import EXEC
 from deployments.files.views import results_answer
+from deployments.logs.rules import frames
 from deployments.logs.rules.query import STREAMS
 from deployments.logs.views import answer
 from deployments.models import (
@@ -33,7 +34,8 @@ from deployments.models import (
 )
 from deployments.selectors import allocations_visible_to, demand_on, tombstones_visible_to
 from node.models import DOCUMENTS as NODE_DOCUMENTS
-from node.pages.lists import page_of
+from node.pages.lists import listed, page_of
+from node.pages.verbs import Members, Verb, Verbs
 from node.peers.selectors.names import SiteNames
 
 
@@ -149,7 +151,7 @@ class AllocationSampleSerializer(serializers.ModelSerializer[AllocationSample]):
         )
 
 
-class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
+class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
     """Allocations: the workloads of deployments."""
 
     capability: ClassVar = {
@@ -159,6 +161,11 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
         **dict.fromkeys(FILES_ACTIONS, EXEC),
         "": "/dms/node/allocations/list",
     }
+    verbs: ClassVar = {
+        "stop": Verb("/dms/node/allocation/stop"),
+        "restart": Verb("/dms/node/allocation/restart"),
+    }
+    addressed = ("id", "allocation_name")
     serializer_class = AllocationSerializer
     queryset = Allocation.objects.none()
     lookup_value_regex = "[^/]+"
@@ -179,6 +186,10 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
         rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
         left_out = (*under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
         return rows.defer("spec", *left_out) if self.action == "list" else rows
+
+    def row(self) -> Members:
+        """Name the allocation by its id, which begins with that of its deployment."""
+        return {"id": self.key.partition("_")[0], "allocation_name": self.key}
 
     def files_of(self, request: Request, pk: str) -> Place:
         """Return the files of an allocation that runs, or that has ended and left results."""
@@ -215,7 +226,10 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
                 description="Send frames: a letter, a length in 4 bytes, the part. t text, n notice, e end, x broken.",
             ),
         ],
-        responses={(200, "text/plain"): OpenApiTypes.STR, (200, "application/gzip"): OpenApiTypes.BINARY},
+        responses={
+            (200, "text/plain"): OpenApiTypes.STR,
+            (200, "application/gzip", frames.CONTENT_TYPE): OpenApiTypes.BINARY,
+        },
     )
     @action(detail=True, filterset_fields=(), search_fields=())
     def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
@@ -242,15 +256,15 @@ class AllocationViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
         offset = request.query_params.get("offset", "0")
         place = request.query_params.get("file", "")
         return results_answer(
-            allocation, identity_of(request), place, int(offset) if offset.isdecimal() else 0
+            allocation, identity_of(request), place, int(offset[:19]) if offset.isdecimal() else 0
         )
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=AttemptSerializer)
+    @listed(AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:
         """List the attempts of the allocation: why each was started and how it ended, newest first."""
         return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).attempts.order_by("-number"))
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=AllocationSampleSerializer)
+    @listed(AllocationSampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List what the allocation used, newest first."""
         return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).samples.order_by("-at"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django.db.models import QuerySet
@@ -90,7 +90,7 @@ def _find(call: Call, request: AllocationControlRequest) -> Allocation:
     return allocation_of(deployment_get(call.invoker, request.id, to=call.path), request.allocation_name)
 
 
-HOUR_S = 3_600
+HOUR, EARLIEST = timedelta(hours=1), datetime.min.replace(tzinfo=UTC)
 
 
 class AllocationStatsRequest(Message):
@@ -174,7 +174,7 @@ def _window(request: AllocationStatsRequest, now: datetime) -> tuple[datetime, d
     if request.from_ is None and request.to is None and request.step is None:
         return None
     end = point("To", request.to, now) if request.to else now
-    start = point("From", request.from_, now) if request.from_ else end - timedelta(seconds=HOUR_S)
+    start = point("From", request.from_, now) if request.from_ else max(end, EARLIEST + HOUR) - HOUR
     window_s = (end - start).total_seconds()
     if window_s <= 0:
         raise Refusal("invalid_request", "From is not before To", hint="give an earlier From")

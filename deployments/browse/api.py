@@ -68,7 +68,7 @@ class FilesMixin:
         folder, _, name = _path(request).rpartition("/")
         if not name:
             raise Refusal("invalid_request", "`path` must end with the name of the file")
-        data = request.data["Content"] if isinstance(request.data, dict) else b""
+        data = request.data.get("Content", b"") if isinstance(request.data, dict) else b""
         info = tarfile.TarInfo(name)
         info.size, info.mtime = len(data), int(time.time())
         archive = io.BytesIO()
@@ -82,7 +82,7 @@ class FilesMixin:
         """Make a folder."""
         return Response(self.files_of(request, pk).do("folder", _path(request)))
 
-    @extend_schema(parameters=[PATH], responses=OpenApiTypes.OBJECT)
+    @extend_schema(parameters=[PATH], responses={200: OpenApiTypes.OBJECT})
     @files.mapping.delete
     def file_delete(self, request: Request, pk: str = "") -> Response:
         """Delete a file, or a folder with its content."""
@@ -93,7 +93,7 @@ class FilesMixin:
             PATH,
             OpenApiParameter("show", bool, description="Send a picture in its own type, for a page."),
         ],
-        responses={(200, "application/octet-stream"): OpenApiTypes.BINARY},
+        responses={(200, "application/octet-stream", "application/x-tar", "image/*"): OpenApiTypes.BINARY},
     )
     @action(detail=True, url_path="files/content", filterset_fields=(), search_fields=())
     def content(self, request: Request, pk: str = "") -> HttpResponseBase:

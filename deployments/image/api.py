@@ -17,7 +17,7 @@ class ImageSerializer(serializers.ModelSerializer[Image]):
 
     node = serializers.CharField(source="node.name", read_only=True)
     owner = serializers.CharField(source="owner.did", read_only=True, default="")
-    team = serializers.CharField(read_only=True, default="")
+    team = serializers.CharField(read_only=True, allow_null=True, default="")
 
     class Meta:
         model = Image

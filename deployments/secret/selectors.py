@@ -12,6 +12,7 @@ from django.db.models.functions import Cast
 
 from capabilities.models import Identity, TeamMembership
 from capabilities.people.services import team_ids
+from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from capabilities.token.rules.chains import covered
 from deployments.models import Deployment, Secret
@@ -27,6 +28,13 @@ def secrets_visible_to(identity: Identity) -> QuerySet[Secret]:
     if bound_to(identity):
         return rows.none()
     return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+
+
+def demand_own_secret(identity: Identity, secret: Secret) -> None:
+    """Raise Refusal for another person's secret. Administrators see it, but to a behavior its name means their own."""
+    if secret.team_id is None and secret.owner_id != identity.pk:
+        detail = f"{secret.name} is a secret of {secret.owner}, and only they may change or delete it"
+        raise Refusal("not_authorized", detail, status=403)
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ from django.views.decorators.http import require_http_methods, require_POST
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from deployments.pages.stored import stored_page
-from deployments.secret.selectors import secrets_visible_to, users_of
+from deployments.secret.selectors import demand_own_secret, secrets_visible_to, users_of
 from deployments.selectors import visible_to
 from deployments.services.teams import own_teams
 from node.actors import invocation
@@ -100,6 +100,7 @@ def secret_delete(request: HttpRequest, pk: int) -> HttpResponse:
     """Delete a secret."""
     row = get_object_or_404(secrets_visible_to(identity_of(request)), pk=pk)
     with refusals_told(request):
+        demand_own_secret(identity_of(request), row)
         force = bool(request.POST.get("force"))
         invoke(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
         messages.info(request, f"{row.full_name} is deleted.")

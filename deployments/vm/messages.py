@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import Field, StringConstraints
+from pydantic import Field, StringConstraints, ValidationInfo, field_validator
 
 from deployments.container.messages import ContainerItem
 from deployments.ensemble.members.container import CHECKSUMS
@@ -14,6 +14,8 @@ from deployments.messages import AGREED_SAYS
 from node.actors.rules.message import Message
 
 Name = Annotated[str, StringConstraints(pattern=f"^{NAME.pattern}$")]
+CHOSEN_HERE = "A member of the original without effect: the site chooses this itself."
+NO_FOLDERS = "Must be empty; only an ensemble can give a virtual machine a volume."
 
 
 class VmEngine(Message):
@@ -49,6 +51,28 @@ class VmExecution(Message):
         "A size without a unit is in bytes.",
     )
     ports: list[VmPort] = Field(default_factory=list, alias="PortsToBind", max_length=100)
+    execution_id: str = Field("", alias="ExecutionID", description=CHOSEN_HERE)
+    results_dir: str = Field("", alias="ResultsDir", description=CHOSEN_HERE)
+    gateway_ip: str = Field("", alias="GatewayIP", description=CHOSEN_HERE)
+    persist_logs_duration: int = Field(0, alias="PersistLogsDuration", description=CHOSEN_HERE)
+    inputs: list[Any] = Field(default_factory=list, alias="Inputs", description=NO_FOLDERS)
+    outputs: list[Any] = Field(default_factory=list, alias="Outputs", description=NO_FOLDERS)
+    keys: list[Any] = Field(
+        default_factory=list, alias="Keys", description="Must be empty; use ssh_keys in EngineSpec.params."
+    )
+    provision_scripts: dict[str, Any] = Field(
+        default_factory=dict,
+        alias="ProvisionScripts",
+        description="Must be empty; use user_data in EngineSpec.params.",
+    )
+
+    @field_validator("inputs", "outputs", "keys", "provision_scripts")
+    @classmethod
+    def _empty(cls, value: Any, info: ValidationInfo) -> Any:
+        """Refuse what the guest would silently lack."""
+        if value:
+            raise ValueError(cls.model_fields[str(info.field_name)].description)
+        return value
 
 
 class VmStartRequest(Message):

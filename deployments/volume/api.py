@@ -1,4 +1,4 @@
-"""The read-only REST resource of volumes."""
+"""The REST resource of volumes."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from deployments.browse.api import FILES_ACTIONS, FilesMixin
 from deployments.browse.services import Place
 from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.models import Volume
+from node.pages.verbs import Members, Verb, Verbs
 
 
 class VolumeSerializer(serializers.ModelSerializer[Volume]):
@@ -24,7 +25,7 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
     site = serializers.CharField(
         source="node.site", read_only=True, help_text="DID of the site of its node; empty: this one."
     )
-    team = serializers.CharField(read_only=True, default="")
+    team = serializers.CharField(read_only=True, allow_null=True, default="")
 
     class Meta:
         model = Volume
@@ -47,16 +48,23 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
         )
 
 
-class VolumeViewSet(FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
+class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     """Volumes on all nodes of the site, and those of its people on other sites."""
 
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}
+    verbs: ClassVar = {"destroy": Verb("/dms/node/volume/delete")}
+    addressed = ("name", "node", "owner", "id")
     serializer_class = VolumeSerializer
     queryset = Volume.objects.none()
     filterset_fields: ClassVar = ["name", "node__name", "deployment_name"]
     ordering_fields: ClassVar = ["name", "used_bytes", "created_at", "mounted_at"]
     search_fields: ClassVar = ["name", "owner__name", "owner__did"]
     ordering: ClassVar = ["-used_bytes", "pk"]
+
+    def row(self) -> Members:
+        """Name the volume by its id, too: several may have its name."""
+        volume = self.get_object()
+        return {"name": volume.name, "id": volume.pk}
 
     def files_of(self, request: Request, pk: str) -> Place:
         """Return the files of a volume."""

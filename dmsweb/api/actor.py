@@ -36,7 +36,7 @@ class ActorView(APIView):
 class HandleView(ActorView):
     """The address of this node's actor."""
 
-    @extend_schema(operation_id="actor_handle", tags=["actor"], responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="actor_handle", responses={200: OpenApiTypes.OBJECT})
     def get(self, request: Request) -> Response:
         """Return the root actor's handle."""
         return Response(local_actor().handle.document())
@@ -45,9 +45,7 @@ class HandleView(ActorView):
 class SendView(ActorView):
     """Send one envelope to this node."""
 
-    @extend_schema(
-        operation_id="actor_send", tags=["actor"], request=ENVELOPE, responses={200: OpenApiTypes.OBJECT}
-    )
+    @extend_schema(operation_id="actor_send", request=ENVELOPE, responses={200: OpenApiTypes.OBJECT})
     def post(self, request: Request) -> HttpResponse:
         """Deliver the envelope. The answer only confirms the delivery."""
         return taken(request, "send")
@@ -57,7 +55,9 @@ class InvokeView(ActorView):
     """Send one envelope to this node and wait for its reply."""
 
     @extend_schema(
-        operation_id="actor_invoke", tags=["actor"], request=ENVELOPE, responses={200: OpenApiTypes.OBJECT}
+        operation_id="actor_invoke",
+        request=ENVELOPE,
+        responses=dict.fromkeys((200, 408), OpenApiTypes.OBJECT),
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the signed reply envelope, which may contain a refusal.
@@ -71,7 +71,9 @@ class BroadcastView(ActorView):
     """Send one broadcast and collect the replies."""
 
     @extend_schema(
-        operation_id="actor_broadcast", tags=["actor"], request=ENVELOPE, responses={200: OpenApiTypes.OBJECT}
+        operation_id="actor_broadcast",
+        request=ENVELOPE,
+        responses={200: {"type": "array", "items": {"type": "object"}}},
     )
     def post(self, request: Request) -> HttpResponse:
         """Return the reply envelopes of this node and of the sites that answer before the message expires."""

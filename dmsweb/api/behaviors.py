@@ -1,7 +1,8 @@
-"""Every registered behavior as `POST /api/v1<path>`, and the list of all behaviors."""
+"""Every registered behavior as `POST /api/v1<path>`, the list of all behaviors, and the root of the API."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import cache
 from typing import Any, ClassVar
 
@@ -11,13 +12,17 @@ from pydantic import BaseModel
 from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
+from rest_framework.routers import APIRootView
 from rest_framework.views import APIView
 
-from capabilities.caller import address_of, identity_of, source_of
-from capabilities.rules.refusal import Refusal
+from capabilities.caller import identity_of
 from dmsweb.api.parsing import BoundedJSON, FileParts
-from node.actors.invocation import invoke, may
+from dmsweb.api.problems import nothing_at
+from node.actors.dispatch import find
+from node.actors.invocation import may
 from node.actors.registry import REGISTRY, Behavior
+from node.pages.offers import Offer, link
+from node.pages.verbs import body_of, invoked
 
 
 class BehaviorView(APIView):
@@ -28,36 +33,54 @@ class BehaviorView(APIView):
     # Behaviors have their own entries in the OpenAPI document, made from their own types.
     schema = None
 
+    @property
+    def path(self) -> str:
+        """The path of the behavior."""
+        return f"/{self.kwargs['path'].rstrip('/')}"
+
+    def get_view_name(self) -> str:
+        """Name the page; DRF also asks views that have no request."""
+        return self.path if hasattr(self, "kwargs") and REGISTRY.get(self.path) else "Behavior"
+
+    def offers(self, request: Request) -> Iterator[Offer]:
+        """Yield the behavior, if the caller holds its capability."""
+        entry = REGISTRY.get(self.path)
+        if entry is not None and may(identity_of(request), entry.path):
+            yield Offer("Invoke", "POST", entry.doc, entry.request)
+
     def post(self, request: Request, path: str) -> Response:
         """Return the behavior's response with the member names of the original."""
-        message = invoke(
-            identity=identity_of(request),
-            path=f"/{path.rstrip('/')}",
-            payload=body_of(request),
-            source=source_of(request),
-            remote_addr=address_of(request),
-        )
-        return Response(message.wire())
+        return Response(invoked(request, self.path, body_of(request)).wire())
+
+    def options(self, request: Any, *args: Any, **kwargs: Any) -> Response:
+        """Describe the behavior, if there is one."""
+        find(self.path)
+        return super().options(request, *args, **kwargs)
 
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Answer 405 if the path is a behavior, and 404 otherwise."""
-        path = f"/{kwargs['path'].rstrip('/')}"
-        if REGISTRY.get(path) is not None:
-            raise MethodNotAllowed(request.method)
-        raise Refusal(
-            "not_found",
-            f"there is nothing at /api/v1{path[:200]}",
-            status=404,
-            hint="GET /api/v1/behaviors/ lists the behaviors, /api/docs/ everything",
-        )
+        raise MethodNotAllowed(request.method) if REGISTRY.get(self.path) else nothing_at(request.path)
+
+
+class RootView(APIRootView):
+    """The resources of this site. A program sends its API token in the header "Authorization: Bearer TOKEN"."""
+
+    capability: ClassVar = ""
+    name = "REST API"
+
+    def get(self, request: Request, *args: Any, **kwargs: Any) -> Response:
+        """Return the address of each resource."""
+        routes = {**(self.api_root_dict or {}), "me": "me", "behaviors": "behaviors"}
+        return Response({name: link(request, route) for name, route in routes.items()})
 
 
 class CatalogueView(APIView):
     """All behaviors with the JSON Schemas of their requests and responses."""
 
     capability: ClassVar = ""
+    name = "Behaviors"
 
-    @extend_schema(operation_id="behaviors_list", tags=["api"], responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="behaviors_list", responses={200: OpenApiTypes.OBJECT})
     def get(self, request: Request) -> Response:
         """List every behavior; `allowed` says whether the caller holds its capability."""
         identity = identity_of(request)
@@ -83,13 +106,3 @@ def schema_of(message: type[BaseModel], mode: Any = "validation") -> dict[str, A
     `./dms actor cmd` reads the whole list for each call.
     """
     return message.model_json_schema(by_alias=True, mode=mode)
-
-
-def body_of(request: Request) -> dict[str, Any]:
-    """Return the request's JSON object, empty if there is no body; raise Refusal for any other JSON value."""
-    data = request.data
-    if not data and not isinstance(data, list):
-        return {}
-    if not isinstance(data, dict):
-        raise Refusal("invalid_request", "the body must be a JSON object", hint="send {...}")
-    return dict(data)

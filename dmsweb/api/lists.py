@@ -9,9 +9,9 @@ from operator import or_
 from typing import Any, ClassVar
 
 from django import forms
-from django.db.models import DateTimeField, Q, QuerySet
+from django.db.models import AutoField, DateTimeField, IntegerField, PositiveIntegerField, Q, QuerySet
 from django.utils import timezone
-from django_filters import IsoDateTimeFilter
+from django_filters import IsoDateTimeFilter, NumberFilter
 from django_filters.rest_framework import DjangoFilterBackend, FilterSet
 from rest_framework.exceptions import ValidationError
 from rest_framework.filters import OrderingFilter, SearchFilter
@@ -22,6 +22,7 @@ from rest_framework.response import Response
 from capabilities.paging import rows_of
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import point
+from node.actors.rules.parsing import INTEGER_MAX
 
 
 def _refusal(reasons: tuple[Reason, ...]) -> Refusal:
@@ -52,10 +53,28 @@ class TimeFilter(IsoDateTimeFilter):  # type: ignore[misc]
     field_class = TimeField
 
 
+class IntegerFilter(NumberFilter):  # type: ignore[misc]
+    """A filter for whole numbers that a database can hold."""
+
+    field_class = forms.IntegerField
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, min_value=-INTEGER_MAX, max_value=INTEGER_MAX, **kwargs)
+
+
 class Filters(FilterSet):  # type: ignore[misc]
     """The filters of a view that declares only field names."""
 
-    FILTER_DEFAULTS: ClassVar = {**FilterSet.FILTER_DEFAULTS, DateTimeField: {"filter_class": TimeFilter}}
+    FILTER_DEFAULTS: ClassVar = {
+        **FilterSet.FILTER_DEFAULTS,
+        DateTimeField: {"filter_class": TimeFilter},
+        **{kind: {"filter_class": IntegerFilter} for kind in (AutoField, IntegerField, PositiveIntegerField)},
+    }
+
+    @classmethod
+    def filter_for_lookup(cls, field: Any, lookup_type: str) -> Any:
+        """Compare a relation with a plain key. The library's choice of rows would name those of other people, too."""
+        return super().filter_for_lookup(field.target_field if field.is_relation else field, lookup_type)
 
 
 class CheckedFilters(DjangoFilterBackend):  # type: ignore[misc]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from django.db.models import QuerySet
 from django_filters import CharFilter, FilterSet
@@ -14,17 +14,18 @@ from rest_framework.response import Response
 from rest_framework.views import APIView
 
 from capabilities.audit.selectors import COLUMNS, below, names_of, touching
-from capabilities.caller import address_of, identity_of, source_of
+from capabilities.caller import identity_of
 from capabilities.models import AuditEntry, Token
 from capabilities.selectors import audit_visible_to, tokens_of, tokens_visible_to
 from capabilities.services import is_root
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_of
-from dmsweb.accounts.token.behaviors import TokenNewRequest, TokenNewResponse
+from dmsweb.accounts.token.behaviors import TokenNewRequest
 from dmsweb.accounts.token.services import tokens_live
-from dmsweb.api.behaviors import body_of
 from dmsweb.api.lists import TimeFilter
-from node.actors.invocation import invoke
+from node.pages.verbs import Members, Verb, Verbs, body_of, invoked
+
+NEW = "/dms/token/new"
 
 
 class MeView(APIView):
@@ -32,7 +33,7 @@ class MeView(APIView):
 
     capability: ClassVar = ""
 
-    @extend_schema(operation_id="me", tags=["me"], responses={200: OpenApiTypes.OBJECT})
+    @extend_schema(operation_id="me", responses={200: OpenApiTypes.OBJECT})
     def get(self, request: Request) -> Response:
         """Return the caller's name, DID, role and capabilities."""
         identity = identity_of(request)
@@ -58,20 +59,21 @@ class ApiTokenSerializer(serializers.ModelSerializer[ApiToken]):
         read_only_fields = ("token_key", "created", "expiry")
 
 
-class ApiTokenViewSet(
-    mixins.ListModelMixin,
-    mixins.CreateModelMixin,
-    mixins.DestroyModelMixin,
-    viewsets.GenericViewSet[ApiToken],
-):
+class TokenMadeSerializer(serializers.Serializer[None]):
+    """A new API token. Only this answer has its text."""
+
+    token = serializers.CharField()
+    token_key = serializers.CharField()
+    name = serializers.CharField(allow_blank=True)
+    expiry = serializers.DateTimeField(allow_null=True)
+
+
+class ApiTokenViewSet(Verbs, mixins.ListModelMixin):
     """The caller's own API tokens."""
 
-    capability: ClassVar = {
-        "list": "/dms/token/list",
-        "retrieve": "/dms/token/list",
-        "create": "/dms/token/new",
-        "destroy": "/dms/token/revoke",
-    }
+    capability: ClassVar = "/dms/token/list"
+    verbs: ClassVar = {"create": Verb(NEW, body=TokenNewRequest), "destroy": Verb("/dms/token/revoke")}
+    addressed = ("key", "user")
     serializer_class = ApiTokenSerializer
     lookup_field = "token_key"
     lookup_value_regex = "[0-9a-f]+"
@@ -83,28 +85,16 @@ class ApiTokenViewSet(
         """Return the caller's tokens, newest first."""
         return tokens_live(self.request.user)  # type: ignore[arg-type]
 
-    @extend_schema(request=TokenNewRequest, responses={201: TokenNewResponse})
-    def create(self, request: Request, *args: Any, **kwargs: Any) -> Response:
-        """Create a token. The member `token` has its text, which is not stored. The body is that of /dms/token/new."""
-        made = self._invoke(request, "/dms/token/new", body_of(request))
-        return Response(
-            {"token": made["Token"], "name": made["Name"], "expiry": made["ExpiresAt"]}, status=201
-        )
+    def row(self) -> Members:
+        """Name one of the caller's own tokens."""
+        return {"key": self.get_object().token_key}
 
-    def perform_destroy(self, instance: ApiToken) -> None:
-        """Revoke the token at once."""
-        self._invoke(self.request, "/dms/token/revoke", {"Key": instance.token_key})
-
-    @staticmethod
-    def _invoke(request: Request, path: str, payload: dict[str, Any]) -> dict[str, Any]:
-        answer = invoke(
-            identity=identity_of(request),
-            path=path,
-            payload=payload,
-            source=source_of(request),
-            remote_addr=address_of(request),
-        )
-        return answer.wire()
+    @extend_schema(responses={201: TokenMadeSerializer})
+    def create(self, request: Request) -> Response:
+        """Create a token. The member `token` has its text, which is not stored."""
+        made = invoked(request, NEW, body_of(request)).wire()
+        shown = {"token": made["Token"], "token_key": made["Key"], "name": made["Name"]}
+        return Response(shown | {"expiry": made.get("ExpiresAt")}, status=201)
 
 
 class GrantSerializer(serializers.ModelSerializer[Token]):

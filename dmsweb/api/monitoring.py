@@ -16,11 +16,10 @@ from prometheus_client.exposition import CONTENT_TYPE_LATEST
 from rest_framework.request import Request
 from rest_framework.views import APIView
 
-from capabilities.caller import address_of, identity_of, source_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.database.schema import is_current
-from node.actors.invocation import invoke
+from node.pages.verbs import invoked
 from node.status.behaviors import MetricsResponse
 
 # A running process never loses migrations, so a successful check is not repeated.
@@ -84,12 +83,6 @@ class MetricsView(APIView):
     @extend_schema(exclude=True)
     def get(self, request: Request) -> HttpResponse:
         """Return the metrics; a caller without the capability gets a problem document."""
-        answer = invoke(
-            identity=identity_of(request),
-            path=PATH,
-            payload={},
-            source=source_of(request),
-            remote_addr=address_of(request),
-        )
+        answer = invoked(request, PATH, {})
         assert isinstance(answer, MetricsResponse)
         return HttpResponse(answer.text, content_type=CONTENT_TYPE_LATEST)

@@ -14,15 +14,18 @@ from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, scope_of
 from node.actors.dispatch import not_authorized
+from node.actors.rules.parsing import unstorable
 
 
 class Holds(BasePermission):
     """The caller is logged in and holds the view's `capability` (one path, or one for each action or method)."""
 
     def has_permission(self, request: Request, view: Any) -> bool:
-        """Say whether the caller is logged in; raise Refusal if they lack the capability."""
+        """Say whether the caller is logged in; raise Refusal if they lack the capability, or the address has a NUL."""
         if not (request.user and request.user.is_authenticated):
             return False
+        if fault := unstorable({"address": request.path, **dict(request.query_params.lists())}):
+            raise Refusal("invalid_request", f"{fault.path}: {fault.message}", reasons=(fault,))
         path = capability_of(view, request.method or "")
         identity = identity_of(request)
         if path is None:
@@ -42,7 +45,9 @@ class Holds(BasePermission):
 
 
 def capability_of(view: Any, method: str) -> str | None:
-    """Return the capability that a request needs: empty if the view checks it itself, None if it names none."""
+    """Return the capability that a request needs: empty if the view or a behavior checks it, None if it names none."""
+    if method == "OPTIONS" or getattr(view, "action", None) in getattr(view, "verbs", ()):
+        return ""
     named = getattr(view, "capability", None)
     if isinstance(named, dict):
         found: str | None = named.get(getattr(view, "action", None) or method.lower(), named.get(""))

@@ -7,8 +7,9 @@ import uuid
 from http import HTTPStatus
 from typing import Any
 
-from django.core.exceptions import PermissionDenied
+from django.core.exceptions import PermissionDenied, SuspiciousOperation
 from django.http import Http404, HttpRequest, JsonResponse
+from django.views.decorators.csrf import csrf_exempt
 from rest_framework import exceptions
 from rest_framework.response import Response
 from rest_framework.views import set_rollback
@@ -50,6 +51,8 @@ def of(error: Exception) -> Refusal:
         return Refusal("not_found", str(error) or "this address does not exist", status=404)
     if isinstance(error, PermissionDenied):
         return Refusal("not_authorized", str(error) or "not allowed", status=403)
+    if isinstance(error, SuspiciousOperation):
+        return Refusal("invalid_request", str(error))
     if isinstance(error, exceptions.APIException):
         return _of_framework(error)
     if full := disk_full(error):
@@ -71,16 +74,16 @@ def answer(refusal: Refusal) -> JsonResponse:
     return JsonResponse(refusal.problem(), status=refusal.status, content_type=CONTENT_TYPE)
 
 
+def nothing_at(path: str) -> Refusal:
+    """Return the refusal for a path below /api/ that does not exist."""
+    hint = "/api/v1/ lists the resources, /api/v1/behaviors/ the behaviors, /api/docs/ everything"
+    return Refusal("not_found", f"there is nothing at {path[:200]}", status=404, hint=hint)
+
+
+@csrf_exempt
 def not_found_view(request: HttpRequest, path: str = "") -> JsonResponse:
     """Answer for a path below /api/ that does not exist."""
-    return answer(
-        Refusal(
-            "not_found",
-            f"there is nothing at {request.path[:200]}",
-            status=404,
-            hint="GET /api/v1/behaviors/ lists the behaviors, /api/docs/ everything",
-        )
-    )
+    return answer(nothing_at(request.path))
 
 
 def _of_framework(error: exceptions.APIException) -> Refusal:

@@ -1,20 +1,19 @@
-"""The behaviors in the OpenAPI document, and the page that shows the document."""
+"""The operations of the OpenAPI document."""
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
-from django.http import HttpRequest, HttpResponse
-from drf_spectacular.views import SpectacularSwaggerSplitView
+from drf_spectacular.openapi import AutoSchema
 from pydantic.json_schema import models_json_schema
 
+from dmsweb.api.problems import CONTENT_TYPE
+from dmsweb.api.topics import TOPICS, topic_of
 from node.actors.registry import REGISTRY, Behavior
+from node.pages.verbs import USUAL, Verb, Verbs
 
-# Swagger's viewer needs inline styles and icons from data URLs. Scripts must still come from this site.
-VIEWER_POLICY = (
-    "default-src 'self'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
-    "object-src 'none'; base-uri 'none'; frame-ancestors 'none'; form-action 'self'"
-)
+PREFIX, JSON = "/api/v1", "application/json"
 PROBLEM: dict[str, Any] = {
     "type": "object",
     "description": "RFC 9457 problem document.",
@@ -36,10 +35,103 @@ ENSEMBLE_ID = {
     "description": "Id of the ensemble.",
     "schema": {"type": "string"},
 }
+REFUSED = {
+    "description": "Refused or failed. The document has the reason and what would be accepted.",
+    "content": {CONTENT_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}},
+}
+REFERENCE = "#/components/schemas/{model}"
+RESULT = {"type": "object", "description": "The response of the behavior, with names in snake_case."}
+LOCATION = {"Location": {"description": "The address of the row.", "schema": {"type": "string"}}}
+PLURALS = {"audit": "audit entries", "outgoing": "outgoing messages", "tokens": "your API tokens"}
+
+
+class Operations(AutoSchema):
+    """Describes the operations of a view: its topic, a summary, its verbs, and its refusals."""
+
+    view: Any
+
+    def get_operation(self, *args: Any, **kwargs: Any) -> Any:
+        """Return the operation, which may always answer with a problem document."""
+        operation = super().get_operation(*args, **kwargs)
+        if operation is not None:
+            if self._verb:
+                self._describe_verb(operation, self._verb)
+            operation["responses"]["default"] = REFUSED
+        return operation
+
+    @property
+    def _action(self) -> str:
+        return getattr(self.view, "action", "")
+
+    @property
+    def _verb(self) -> Verb | None:
+        return self.view.verbs.get(self._action) if isinstance(self.view, Verbs) else None
+
+    def get_tags(self) -> list[str]:
+        """Return the topic."""
+        return [topic_of(self.path.removeprefix(PREFIX)).name]
+
+    def get_description(self) -> str:  # type: ignore[override]
+        """Return the docstring of the view; for a verb, that of its behavior."""
+        if self._verb is None:
+            return super().get_description()
+        paths = " or ".join(f"`{path}`" for path in self._verb.paths)
+        return f"{self._verb.doc}\n\nInvokes {paths}, and needs that capability."
+
+    def get_summary(self) -> str:
+        """Return the first sentence of the description, unless that is about the whole resource."""
+        if self._action not in ("list", "retrieve"):
+            return _summary(self.get_description())
+        rows = self.path.removeprefix(PREFIX).split("/")[1]
+        rows = PLURALS.get(rows, rows.replace("-", " "))
+        return f"List {rows}" if self._action == "list" else f"Show one of the {rows}"
+
+    def get_operation_id(self) -> str:
+        """Return the library's name, but end that of an action with the action."""
+        found = super().get_operation_id()
+        return found.removesuffix("_create") if self._verb and self._action not in USUAL else found
+
+    def get_request_serializer(self) -> Any:
+        """Return the serializer of the body. A verb has a message instead."""
+        return None if self._verb else super().get_request_serializer()
+
+    def get_filter_backends(self) -> list[Any]:
+        """Return the filters, which only the list of a resource and its export have."""
+        return list(self.view.filter_backends) if self._action in ("list", "export") else []
+
+    def _describe_verb(self, operation: dict[str, Any], verb: Verb) -> None:
+        body = self.view.body(self._action).model_json_schema(ref_template=REFERENCE)
+        # The behavior's own request brings the same definitions into the document.
+        body.pop("$defs", None)
+        if self._action == "destroy":
+            asked = body["properties"].items()
+            operation["parameters"] += [{"name": name, "in": "query", "schema": one} for name, one in asked]
+            return
+        operation["requestBody"] = {"required": "required" in body, "content": {JSON: {"schema": body}}}
+        if verb.body and not verb.others:
+            return
+        action, self.view.action = self._action, "retrieve"
+        row = self.resolve_serializer(self.view.get_serializer(), "response").ref
+        self.view.action = action
+        schema = {
+            "allOf": [row, {"type": "object", "required": ["result"], "properties": {"result": RESULT}}]
+        }
+        done = {"content": {JSON: {"schema": schema}}}
+        place = {"headers": LOCATION} if action == "create" else {}
+        operation["responses"] = {
+            **({"201": {"description": "Created.", **done, **place}} if place else {}),
+            "200": {"description": "Replaced one of that name." if place else "Done.", **done, **place},
+            "204": {"description": "Done; the caller may not read the row.", **place},
+        }
+
+
+def _summary(text: str) -> str:
+    """Return the first sentence of a text, up to a colon or a semicolon."""
+    return re.split(r"[.:;](?: |$)", " ".join(text.split()), maxsplit=1)[0]
 
 
 def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
-    """Add one operation for each registered behavior, with the schemas of its messages."""
+    """Add the topics, and one operation for each registered behavior, with the schemas of its messages."""
     entries = list(REGISTRY)
     wanted = {(entry.request, "validation") for entry in entries}
     wanted |= {(entry.response, "serialization") for entry in entries}
@@ -47,7 +139,7 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     references, definitions = models_json_schema(
         ordered,  # type: ignore[arg-type]
         by_alias=True,
-        ref_template="#/components/schemas/{model}",
+        ref_template=REFERENCE,
     )
     schemas = result.setdefault("components", {}).setdefault("schemas", {})
     schemas.update(definitions.get("$defs", {}))
@@ -56,7 +148,8 @@ def add_behaviors(result: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
     for entry in entries:
         request = references[entry.request, "validation"]
         response = references[entry.response, "serialization"]
-        paths[f"/api/v1{entry.path}"] = {"post": _operation(entry, request, response)}
+        paths[f"{PREFIX}{entry.path}"] = {"post": _operation(entry, request, response)}
+    result["tags"] = [{"name": topic.name, "description": topic.description} for topic in TOPICS]
     return result
 
 
@@ -64,28 +157,13 @@ def _operation(entry: Behavior, request: Any, response: Any) -> dict[str, Any]:
     named = {"parameters": [ENSEMBLE_ID]} if "{id}" in entry.path else {}
     return named | {
         "operationId": entry.path.strip("/").replace("/", "_").replace("{id}", "id"),
-        "summary": entry.doc,
-        "description": f"Needs the capability `{entry.path}`.",
-        "tags": list(entry.tags),
-        "requestBody": {"content": {"application/json": {"schema": request}}},
+        "summary": _summary(entry.doc),
+        "description": f"{entry.doc}\n\nNeeds the capability `{entry.path}`.",
+        "tags": [topic_of(entry.path).name],
+        "requestBody": {"content": {JSON: {"schema": request}}},
         "security": [{"bearerToken": []}, {"cookieAuth": []}],
         "responses": {
-            "200": {"description": "Done.", "content": {"application/json": {"schema": response}}},
-            "default": {
-                "description": "Refused or failed. The document has the reason and what would be accepted.",
-                "content": {"application/problem+json": {"schema": {"$ref": "#/components/schemas/Problem"}}},
-            },
+            "200": {"description": "Done.", "content": {JSON: {"schema": response}}},
+            "default": REFUSED,
         },
     }
-
-
-class DocsView(SpectacularSwaggerSplitView):
-    """Swagger's viewer, from the files in the installed package."""
-
-    schema = None
-
-    def get(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        """Return the page with `VIEWER_POLICY`, which allows more than that of other pages."""
-        response: HttpResponse = super().get(request, *args, **kwargs)  # type: ignore[no-untyped-call]
-        response.headers["Content-Security-Policy"] = VIEWER_POLICY
-        return response

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from django.urls import include, path
 from drf_spectacular.views import SpectacularAPIView
-from rest_framework.routers import SimpleRouter
+from rest_framework.routers import DefaultRouter, Route
 
 from deployments.allocation.api import AllocationViewSet, TombstoneViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
@@ -14,12 +14,13 @@ from deployments.image.api import ImageViewSet
 from deployments.remote.api import JobViewSet, ShareViewSet
 from deployments.secret.api import SecretViewSet
 from deployments.volume.api import VolumeViewSet
+from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView
-from dmsweb.api.behaviors import BehaviorView, CatalogueView
+from dmsweb.api.behaviors import BehaviorView, CatalogueView, RootView
 from dmsweb.api.me import ApiTokenViewSet, AuditViewSet, GrantViewSet, MeView
 from dmsweb.api.problems import not_found_view
-from dmsweb.api.schema import DocsView
+from dmsweb.pages.api_reference import DocsView
 from node.machine.api import NodeEventViewSet, NodeViewSet, PortViewSet, ReservationViewSet
 from node.peers.api import (
     InvitationViewSet,
@@ -29,8 +30,19 @@ from node.peers.api import (
     PeerViewSet,
 )
 
+
+class Router(DefaultRouter):
+    """DRF's router with our root. Actions come before rows, because the name of a deployment may have slashes."""
+
+    APIRootView = RootView
+    include_format_suffixes = False
+    routes = sorted(
+        DefaultRouter.routes, key=lambda route: (route.detail, route.detail and isinstance(route, Route))
+    )
+
+
+router = Router()
 # Both forms work, with and without the last slash, so that clients need not follow redirects.
-router = SimpleRouter()
 router.trailing_slash = "/?"
 router.register("deployments", DeploymentViewSet)
 router.register("allocations", AllocationViewSet)
@@ -53,6 +65,7 @@ router.register("peer-events", PeerEventViewSet)
 router.register("outgoing", OutgoingViewSet)
 router.register("invitations", InvitationViewSet)
 router.register("network-hosts", NetworkHostViewSet)
+router.register("people", PersonViewSet, "person")
 router.register("tokens", ApiTokenViewSet)
 router.register("grants", GrantViewSet)
 router.register("audit", AuditViewSet)
@@ -73,6 +86,6 @@ v1 = [
 urlpatterns = [
     path("schema/", SpectacularAPIView.as_view(), name="schema"),
     path("docs/", DocsView.as_view(url_name="schema"), name="docs"),
-    path("v1/", include(v1)),
+    path("v1/", include((v1, "api"))),
     path("<path:path>", not_found_view),
 ]

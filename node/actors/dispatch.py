@@ -17,19 +17,19 @@ from dataclasses import replace
 from typing import Any
 
 from django.core.serializers.json import DjangoJSONEncoder
-from pydantic import ValidationError
 
 from capabilities.anchor.rules.context import Decision
 from capabilities.audit.recorder import recording
-from capabilities.audit.rules import SECRET, clean
+from capabilities.audit.rules import clean
 from capabilities.models import AuditEntry
 from capabilities.rules.full_disk import disk_full
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Reason, Refusal
+from capabilities.rules.refusal import Refusal
 from capabilities.services import audit
 from node.actors.registry import REGISTRY, Behavior, Call
 from node.actors.rules.limits import Limiter, Limits
 from node.actors.rules.message import Message, OnNode
+from node.actors.rules.parsing import parse
 from node.logger.rules.spans import TRACES
 from node.selectors import node_named
 from node.status.counters import INVOCATION_SECONDS, INVOCATIONS
@@ -69,7 +69,7 @@ def redacted(payload: Any) -> dict[str, Any]:
     kept = clean(payload)
     text = json.dumps(kept, cls=DjangoJSONEncoder)
     if len(text) > NUMBERS.audit_request_max_bytes:
-        return {"left_out": f"{len(text)} bytes", "members": sorted(map(str, payload))[:50]}
+        return {"left_out": f"{len(text)} bytes", "members": sorted(kept)[:50]}
     document: dict[str, Any] = json.loads(text)
     return document
 
@@ -133,7 +133,7 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
     begin = time.perf_counter()
     try:
         with recording(entry.changes) as recorder:
-            request = parse(entry, payload)
+            request = parse(entry.request, payload, entry.path)
             if isinstance(request, OnNode) and request.node:
                 call = replace(call, node=node_named(request.node))
             answer = entry.handler(replace(call, path=entry.path), request)
@@ -171,74 +171,3 @@ def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[
                 token_chain=token_chain,
                 changes=changes,
             )
-
-
-def parse(entry: Behavior, payload: Any) -> Message:
-    """Return the request in the behavior's type. Raise Refusal `invalid_request` with every bad field."""
-    if not isinstance(payload, Mapping):
-        raise _invalid(entry, (Reason("type", "the request must be a JSON object", hint="send {...}"),))
-    try:
-        nul = _holds_nul(payload)
-    except RecursionError:
-        raise _invalid(entry, (Reason("depth", "the request is nested too deeply"),)) from None
-    if nul:
-        raise _invalid(entry, (Reason("text", "text must not contain the character U+0000", nul),))
-    try:
-        return entry.request.model_validate(payload)
-    except ValidationError as error:
-        known = sorted(field.alias or name for name, field in entry.request.model_fields.items())
-        raise _invalid(
-            entry, tuple(_reason(item, known) for item in error.errors(include_url=False))
-        ) from None
-
-
-def _holds_nul(value: Any, path: str = "") -> str:
-    if isinstance(value, str):
-        return (path or "(request)") if "\x00" in value else ""
-    if isinstance(value, Mapping):
-        items: Iterable[tuple[Any, Any]] = value.items()
-    elif isinstance(value, list | tuple):
-        items = enumerate(value)
-    else:
-        return ""
-    for key, item in items:
-        inner = f"{path}.{key}" if path else str(key)
-        if isinstance(key, str) and "\x00" in key:
-            return path or "(request)"
-        found = _holds_nul(item, inner)
-        if found:
-            return found
-    return ""
-
-
-def _invalid(entry: Behavior, reasons: tuple[Reason, ...]) -> Refusal:
-    plural = "s" if len(reasons) > 1 else ""
-    return Refusal(
-        "invalid_request",
-        f"{len(reasons)} field{plural} of the request to {entry.path} cannot be accepted",
-        status=400,
-        hint="; ".join(reason.message for reason in reasons[:3]),
-        reasons=reasons,
-    )
-
-
-def _reason(item: Any, known: list[str]) -> Reason:
-    path = ".".join(str(part) for part in item["loc"])
-    hint = ""
-    if item["type"] == "extra_forbidden":
-        hint = f"known members: {', '.join(known)}" if known else "this request has no members"
-    elif item["type"] == "missing":
-        hint = f"add {path}"
-    context = item.get("ctx") or {}
-    expected = context.get("expected") or context.get("ge") or context.get("gt") or context.get("le")
-    given = "" if item["type"] == "missing" else repr(item.get("input"))[:80]
-    if SECRET.search(path):
-        given = ""
-    return Reason(
-        check=str(item["type"]),
-        message=f"{path or 'request'}: {item['msg']}",
-        path=path,
-        needed="" if expected is None else str(expected),
-        available=given,
-        hint=hint,
-    )

@@ -72,7 +72,6 @@ class Behavior:
     changes: bool = False
     topic: str = ""
     max_ahead_s: float | None = None
-    tags: tuple[str, ...] = ()
     template: str = ""
 
     @property
@@ -143,7 +142,6 @@ def behavior(
                 changes=changes,
                 topic=topic,
                 max_ahead_s=max_ahead_s,
-                tags=(path.strip("/").split("/")[-2],),
             )
         )
         return handler

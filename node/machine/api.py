@@ -1,10 +1,12 @@
-"""REST resources of nodes, their reservations, ports, samples and events; read-only."""
+"""REST resources of nodes, their reservations, ports, samples and events."""
 
 from __future__ import annotations
 
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet
+from drf_spectacular.types import OpenApiTypes
+from drf_spectacular.utils import extend_schema
 from rest_framework import serializers, viewsets
 from rest_framework.decorators import action
 from rest_framework.generics import get_object_or_404
@@ -25,11 +27,13 @@ from node.models import (
     Reservation,
     UsageSample,
 )
-from node.pages.lists import Exported, page_of
+from node.pages.lists import Exported, listed, page_of
+from node.pages.verbs import Members, Verb, Verbs
 from node.selectors import (
     benchmarks_visible_to,
     external_containers_visible_to,
     node_events_visible_to,
+    node_named,
     nodes_visible_to,
     ports_visible_to,
     reservations_visible_to,
@@ -141,7 +145,7 @@ class PortSerializer(serializers.ModelSerializer[PortReservation]):
 
     class Meta:
         model = PortReservation
-        fields = ("port", "node", "allocation_id", "created_at")
+        fields = ("id", "port", "node", "allocation_id", "created_at")
 
 
 class ForeignContainerSerializer(serializers.ModelSerializer[ForeignContainer]):
@@ -184,7 +188,7 @@ class NodeEventSerializer(serializers.ModelSerializer[NodeEvent]):
         fields = ("id", "at", "node", "actor", "kind", "text", "data")
 
 
-class NodeViewSet(viewsets.ReadOnlyModelViewSet[Node]):
+class NodeViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Node]):
     """The nodes of this site."""
 
     capability: ClassVar = {
@@ -192,6 +196,15 @@ class NodeViewSet(viewsets.ReadOnlyModelViewSet[Node]):
         "foreign": "/dms/node/container/list",
         "": "/dms/node/hardware",
     }
+    verbs: ClassVar = {
+        "partial_update": Verb("/dms/node/capability/set"),
+        "onboard": Verb("/dms/node/onboarding/onboard"),
+        "offboard": Verb("/dms/node/onboarding/offboard"),
+        "drain": Verb("/dms/node/drain"),
+        "benchmark": Verb("/dms/node/benchmark"),
+        "destroy": Verb("/dms/node/workers/end"),
+    }
+    addressed = ("node",)
     serializer_class = NodeSerializer
     queryset = Node.objects.none()
     filterset_fields: ClassVar = ["name"]
@@ -204,19 +217,19 @@ class NodeViewSet(viewsets.ReadOnlyModelViewSet[Node]):
         rows = nodes_visible_to(identity_of(self.request)).select_related("onboarding")
         return rows.prefetch_related("allowed")
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=SampleSerializer)
+    @listed(SampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List the node's usage samples, newest first."""
         rows = samples_visible_to(identity_of(request)).filter(node=self.get_object()).order_by("-at")
         return page_of(self, rows)
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=NodeEventSerializer)
+    @listed(NodeEventSerializer)
     def events(self, request: Request, pk: str = "") -> Response:
         """List the node's timeline, newest first."""
         rows = node_events_visible_to(identity_of(request)).filter(node=self.get_object()).order_by("-at")
         return page_of(self, rows)
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=ForeignContainerSerializer)
+    @listed(ForeignContainerSerializer)
     def foreign(self, request: Request, pk: str = "") -> Response:
         """List the external containers on the node's engines; for administrators of the node."""
         rows = (
@@ -226,13 +239,14 @@ class NodeViewSet(viewsets.ReadOnlyModelViewSet[Node]):
         )
         return page_of(self, rows)
 
-    @action(detail=True, filterset_fields=(), search_fields=(), serializer_class=BenchmarkSerializer)
+    @listed(BenchmarkSerializer)
     def benchmarks(self, request: Request, pk: str = "") -> Response:
         """List the benchmarks of the node, newest first."""
         rows = benchmarks_visible_to(identity_of(request)).filter(node=self.get_object())
         return page_of(self, rows.order_by("-asked_at", "-pk"))
 
-    @action(detail=True, filterset_fields=(), search_fields=(), pagination_class=None)
+    @extend_schema(responses=OpenApiTypes.OBJECT)
+    @action(detail=True)
     def ledger(self, request: Request, pk: str = "") -> Response:
         """Return the onboarded, committed, allocated and free resources, and what other programs on the machine
         use."""
@@ -240,9 +254,14 @@ class NodeViewSet(viewsets.ReadOnlyModelViewSet[Node]):
         return Response(ledger(node, usage_of(node)).view())
 
     def get_object(self) -> Node:
-        """Return the node, unfiltered by the parameters of an action."""
-        node: Node = get_object_or_404(self.get_queryset(), pk=self.kwargs["pk"])
+        """Return the node with the id or name of the address, unfiltered by the parameters of an action."""
+        node: Node = get_object_or_404(self.get_queryset(), pk=node_named(self.key).pk)
         return node
+
+    def row(self) -> Members:
+        """Name the node by its id from here on: the verb may change its name."""
+        self.kwargs["pk"] = str(node_named(self.key).pk)
+        return super().row()
 
 
 class NodeEventViewSet(Exported, viewsets.ReadOnlyModelViewSet[NodeEvent]):

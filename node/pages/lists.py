@@ -5,7 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from django.db.models import QuerySet
@@ -16,8 +16,15 @@ from rest_framework.decorators import action
 from rest_framework.generics import GenericAPIView
 from rest_framework.request import Request
 from rest_framework.response import Response
+from rest_framework.serializers import BaseSerializer
 
 from capabilities.rules.refusal import Refusal
+
+
+def listed(serializer: type[BaseSerializer[Any]]) -> Callable[[Any], Any]:
+    """Declare a method as the action that answers with a page of the rows that belong to an object."""
+    described = extend_schema(responses=serializer(many=True))
+    return lambda method: described(action(detail=True, serializer_class=serializer)(method))
 
 
 def page_of(view: GenericAPIView[Any], rows: QuerySet[Any]) -> Response:
@@ -61,6 +68,7 @@ class Exported:
     @extend_schema(
         parameters=[OpenApiParameter("as", enum=list(TYPES), description="jsonl (default) or csv.")],
         responses={(200, kind): OpenApiTypes.STR for kind in TYPES.values()},
+        filters=True,
     )
     @action(detail=False, pagination_class=None)
     def export(self, request: Request) -> HttpResponse:

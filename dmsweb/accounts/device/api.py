@@ -56,7 +56,6 @@ class LoginBeginView(DeviceView):
 
     @extend_schema(
         operation_id="login_begin",
-        tags=["login"],
         request=LoginBeginSerializer,
         responses={200: LoginBegunSerializer},
     )
@@ -76,7 +75,6 @@ class LoginClaimView(DeviceView):
 
     @extend_schema(
         operation_id="login_claim",
-        tags=["login"],
         request=LoginClaimSerializer,
         responses={200: LoginClaimedSerializer},
     )

@@ -1,18 +1,33 @@
 """The base class of every behavior's request and response.
 
 The original mixes Go capitals and snake case. A model emits exactly the alias it declares and accepts any spelling of
-it that differs only in case and underscores (`EnsembleID`, `ensemble_id`, `ensembleid`).
+it that differs only in case and underscores (`EnsembleID`, `ensemble_id`, `ensembleid`). Go writes null for a
+list or map that was never set, so null stands for the default of a member.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from functools import cache
+from typing import Any, get_args
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import AliasChoices, BaseModel, ConfigDict, Field, model_validator
 
 
 def _folded(name: str) -> str:
     return name.replace("_", "").replace("-", "").lower()
+
+
+@cache
+def _members(kind: type[BaseModel]) -> tuple[dict[str, str], set[str]]:
+    """Return the name of each member by its spellings, and the members whose default stands in for null."""
+    known, defaulted = dict[str, str](), set[str]()
+    for name, field in kind.model_fields.items():
+        target = field.alias or name
+        others = field.validation_alias.choices if isinstance(field.validation_alias, AliasChoices) else ()
+        known |= {_folded(str(spelling)): target for spelling in (name, target, *others)}
+        if not field.is_required() and type(None) not in get_args(field.annotation):
+            defaulted.add(target)
+    return known, defaulted
 
 
 class Message(BaseModel):
@@ -26,12 +41,9 @@ class Message(BaseModel):
     def _accept_spellings(cls, data: Any) -> Any:
         if not isinstance(data, dict):
             return data
-        known: dict[str, str] = {}
-        for name, field in cls.model_fields.items():
-            target = field.alias or name
-            known[_folded(name)] = target
-            known[_folded(target)] = target
-        return {known.get(_folded(str(key)), key): value for key, value in data.items()}
+        known, defaulted = _members(cls)
+        named = {known.get(_folded(str(key)), key): value for key, value in data.items()}
+        return {key: value for key, value in named.items() if value is not None or key not in defaulted}
 
     def wire(self) -> dict[str, Any]:
         """Return the JSON object that goes over the wire, under the original's names."""

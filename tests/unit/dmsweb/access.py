@@ -136,8 +136,8 @@ V: deployments/new/ jobs/ nodes/ nodes/<uuid:pk>/ nodes/<uuid:pk>/samples/ peers
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/ api/v1/allocations/(?P<pk>[/]+)/attempts/
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/samples/
-TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/ deployments/<str:pk>/
-TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/events/ POST:deployments/<str:pk>/leave/
+TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ deployments/<str:pk>/
+TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ POST:deployments/<str:pk>/leave/
 TEAM_V: deployments/<str:owner>/<str:name>/
 TEAM_V: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
 TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
@@ -153,6 +153,19 @@ D: volumes/<int:pk>/files/ POST:volumes/<int:pk>/files/
 D: api/v1/volumes/(?P<pk>[/.]+)/files/ api/v1/volumes/(?P<pk>[/.]+)/files/content/
 D: PUT:api/v1/volumes/(?P<pk>[/.]+)/files/ POST:api/v1/volumes/(?P<pk>[/.]+)/files/
 D: DELETE:api/v1/volumes/(?P<pk>[/.]+)/files/
+V: api/v1/
+D: POST:api/v1/deployments/ POST:api/v1/secrets/ DELETE:api/v1/volumes/(?P<pk>[/.]+)/
+D: PUT:api/v1/secrets/(?P<pk>[/.]+)/ DELETE:api/v1/secrets/(?P<pk>[/.]+)/
+TEAM_D: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/stop/
+TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
+TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
+TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
+A: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/nodes/(?P<pk>[/.]+)/
+OP: PATCH:api/v1/nodes/(?P<pk>[/.]+)/ POST:api/v1/nodes/(?P<pk>[/.]+)/onboard/
+OP: POST:api/v1/nodes/(?P<pk>[/.]+)/offboard/ POST:api/v1/nodes/(?P<pk>[/.]+)/drain/
+OP: POST:api/v1/nodes/(?P<pk>[/.]+)/benchmark/
+A: api/v1/people/ POST:api/v1/people/ api/v1/people/(?P<name>[/]+)/ PATCH:api/v1/people/(?P<name>[/]+)/
+A: POST:api/v1/people/(?P<name>[/]+)/disable/ POST:api/v1/people/(?P<name>[/]+)/enable/
 A: peers/join/ people/
 NOBODY: account/connections/login/error/ account/connections/signup/
 EVERYBODY: POST:account/email/confirm/ POST:account/email/confirm/(?P<key>[-:\w]+)/
@@ -203,8 +216,8 @@ SEE: /dms/node/deployment/logs /dms/node/deployment/manifest /dms/node/deploymen
 SEE: /dms/node/vm/list /dms/token/new account/tokens/ api/v1/allocations/ api/v1/allocations/(?P<pk>[/]+)/
 SEE: api/v1/allocations/(?P<pk>[/]+)/attempts/ api/v1/allocations/(?P<pk>[/]+)/logs/
 SEE: api/v1/allocations/(?P<pk>[/]+)/samples/ api/v1/bid-requests/ api/v1/bid-requests/(?P<pk>[/.]+)/ api/v1/bids/
-SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/
-SEE: api/v1/deployments/(?P<pk>[/]+(?:/(?!events/)[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
+SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
+SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
 SEE: api/v1/events/export/ deployments/ deployments/<str:owner>/<str:name>/ deployments/<str:pk>/
 SEE: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
@@ -219,6 +232,12 @@ MANAGE: /dms/node/deployment/shutdown /dms/node/deployment/start /dms/node/vm/st
 MANAGE: POST:deployments/<str:pk>/allocation/ POST:deployments/<str:pk>/delete/
 MANAGE: POST:deployments/<str:pk>/publish/<str:allocation>/<int:port>/ POST:deployments/<str:pk>/shutdown/
 MANAGE: POST:deployments/<str:pk>/start/ deployments/<str:pk>/publish/<str:allocation>/<int:port>/
+MANAGE: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/stop/
+MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
+MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
+MANAGE: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
+TEAM_MANAGE: DELETE:api/v1/volumes/(?P<pk>[/.]+)/
+OWNER: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/
 TEAM_SEE: api/v1/images/(?P<pk>[/.]+)/ api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/ images/ volumes/
 TEAM_SEE: volumes/<int:pk>/
@@ -239,6 +258,7 @@ UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/ima
 BODIES: dict[str, dict[str, str]] = {
     "POST:deployments/<str:pk>/share/": {"with": "nobody", "level": "see"},
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
+    "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
     "POST:deployments/check/": {"source": "x"},
     "POST:images/pull/": {"name": "x"},
     "POST:peers/messages/act/": {"id": "1"},

@@ -213,7 +213,8 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
     client = scene.client(who, path)
     # The rows are put back after each probe, so the login must be, too.
     cookies = copy.copy(client.cookies)
-    answer = getattr(client, method.lower())(path, body)
+    kind = {"content_type": "application/json"} if path.startswith("/api/") and method != "GET" else {}
+    answer = getattr(client, method.lower())(path, body, **kind)
     client.cookies = cookies
     if answer.status_code == 302 and answer["Location"].startswith("/login/") and path != "/logout/":
         return True

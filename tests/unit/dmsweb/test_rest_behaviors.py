@@ -140,10 +140,20 @@ def test_the_openapi_document_holds_every_behavior(root):
     assert document["openapi"].startswith("3.1")
     for entry in REGISTRY:
         operation = document["paths"][f"/api/v1{entry.path}"]["post"]
-        assert operation["summary"] == entry.doc
+        assert entry.doc.startswith(operation["summary"]) and operation["description"].startswith(entry.doc)
         schema = operation["requestBody"]["content"]["application/json"]["schema"]
         assert schema["$ref"].removeprefix("#/components/schemas/") in document["components"]["schemas"]
     assert "/api/v1/deployments/" in document["paths"]
+
+
+def test_every_operation_has_a_summary_and_a_described_topic():
+    document = json.loads(COMMITTED.read_text())
+    operations = [one for methods in document["paths"].values() for one in methods.values()]
+    assert {tag for one in operations for tag in one["tags"]} == {
+        tag["name"] for tag in document["tags"] if tag["description"]
+    }
+    assert [one["operationId"] for one in operations if not 0 < len(one["summary"]) <= 120] == []
+    assert len({one["operationId"] for one in operations}) == len(operations)
 
 
 @pytest.mark.sqlite  # bounds of numbers in it are the database's

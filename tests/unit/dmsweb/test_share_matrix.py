@@ -179,7 +179,9 @@ def route_probes(things: Things) -> dict[str, Probe]:
             method == "GET" and "d" in ROUTES[key] and not route.startswith(("account/2fa", "api/schema"))
         ):
             path = path_of(things.scene, route).replace("/alice/", "/bob/")
-            found[key] = Probe(method, path, BODIES.get(key, {}) | {"with": "alice", "to": "bob"}, names)
+            rest = route.startswith("api/") and method != "GET"
+            body = BODIES.get(key, {}) | ({} if rest else {"with": "alice", "to": "bob"})
+            found[key] = Probe(method, path, body, names, json=rest)
     return found
 
 

@@ -1,0 +1,107 @@
+"""The browsable API: pages for browsers, JSON for programs, and nothing that the viewer may not see."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+import pytest
+from django.test import Client
+
+from deployments.models import Deployment
+from deployments.services.advance import deployment_advance
+from dmsweb.accounts.services import user_create
+from dmsweb.accounts.token.services import token_create
+from dmsweb.middleware import POLICY
+from tests.unit.dmsweb.conftest import People
+from tests.unit.dmsweb.generated import content_of, rows_of_every_kind, sealed
+
+pytestmark = pytest.mark.django_db(databases="__all__")
+BROWSER = {"accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
+JAVA = "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"
+
+
+def links(page: Any) -> set[str]:
+    return set(re.findall(r'href="http://testserver(/api/v1/[^"]*)"', page.text))
+
+
+def test_every_page_that_the_root_leads_to_opens_under_the_policy(people: People, tmp_path: Any) -> None:
+    alice, seen, waiting = people.client("alice"), set(), {"/api/v1/"}
+    with sealed(tmp_path):
+        keys = rows_of_every_kind(people).keys
+        while waiting:
+            page = alice.get(address := waiting.pop(), headers=BROWSER)
+            seen.add(address)
+            assert page.status_code == 200 or address.endswith("/results/"), address
+            if content_of(page) and page["Content-Type"].startswith("text/html"):
+                assert page["Content-Security-Policy"] == POLICY
+                assert not re.search(r"<script(?![^>]* src=)|<style| style=| on\w+=", page.text), address
+                waiting |= links(page) - seen if address != "/api/v1/behaviors/" else set()
+    rows = {f"/api/v1/{kind}/{key}/" for kind, key in keys.items() if kind not in ("dms", "ended", "tokens")}
+    assert rows - seen == set()
+
+
+def test_the_menu_leads_to_the_root_and_to_the_reference(people: People) -> None:
+    page = people.client("bob").get("/").text
+    assert 'href="/api/v1/"' in page and 'href="/api/docs/"' in page
+
+
+@pytest.mark.parametrize(
+    "accept", [None, "*/*", "application/json", "application/problem+json", "text/csv", JAVA]
+)
+def test_programs_get_json_and_problem_documents(people: People, accept: str | None) -> None:
+    headers = {"authorization": f"Bearer {token_create(people.bob, 'test')}"}
+    program = Client(headers=headers | ({"accept": accept} if accept else {}))
+    assert program.get("/api/v1/").json()["deployments"] == "http://testserver/api/v1/deployments/"
+    assert program.get("/api/v1/deployments/none/")["Content-Type"] == "application/problem+json"
+
+
+def test_a_refusal_is_a_page_for_a_browser(people: People) -> None:
+    page = Client().get("/api/v1/deployments/", headers=BROWSER)
+    assert (page.status_code, page["Content-Type"]) == (401, "text/html; charset=utf-8")
+    assert "/login/?next=%2Fapi%2Fv1%2Fdeployments%2F" in page.text and "urn:dms:problem" in page.text
+
+
+def test_the_text_of_people_stays_text(people: People) -> None:
+    text = '"><img src=x onerror=alert(1)>'
+    key = people.deploy(reason=text).pk
+    Deployment.objects.update(name=text)
+    for address in (
+        "deployments/",
+        f"deployments/{key}/",
+        f"deployments/{text}/",
+        f"deployments/?name={text}",
+        text,
+    ):
+        assert "<img" not in people.client("bob").get(f"/api/v1/{address}", headers=BROWSER).text, address
+
+
+def test_no_form_or_refusal_of_a_filter_names_the_rows_of_others(people: People) -> None:
+    hidden = people.deploy("bob").pk
+    deployment_advance(hidden)
+    charlie = people.client("charlie")
+    for address in charlie.get("/api/v1/").json().values():
+        for query in ("", "?deployment=x&allocation=x&request=x&request__deployment=x"):
+            page = charlie.get(address + query, headers=BROWSER).text
+            assert hidden[:8] not in page and "bob" not in page, address + query
+    known, unknown = (charlie.get("/api/v1/events/", {"deployment": key}) for key in (hidden, "x"))
+    assert known.json() == unknown.json() == {"items": [], "total": 0, "next": None}
+
+
+def test_a_page_has_the_forms_whose_capabilities_the_viewer_holds(people: People) -> None:
+    def forms(client: Client, address: str) -> list[str]:
+        return [one.title for one in client.get(f"/api/v1/{address}", headers=BROWSER).context["offers"]]
+
+    viewer, bob = Client(), people.client("bob")
+    viewer.force_login(user_create("vera", role="viewer"))
+    assert (forms(bob, "deployments/"), forms(viewer, "deployments/")) == (["Create"], [])
+    assert forms(bob, f"deployments/{people.deploy().pk}/") == [
+        "Stop",
+        "Start",
+        "Restart",
+        "Change",
+        "Delete",
+    ]
+    assert (forms(bob, "dms/node/deployment/list"), forms(bob, "dms/user/list")) == (["Invoke"], [])
+    behaviors = links(bob.get("/api/v1/behaviors/", headers=BROWSER))
+    assert "/api/v1/dms/node/deployment/list/" in behaviors and "/api/v1/dms/user/list/" not in behaviors
