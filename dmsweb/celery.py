@@ -71,7 +71,7 @@ app.steps["worker"].update(
         "workers.p2p.bootstep:Network",
     }
 )
-app.steps["consumer"].add("workers.runtime.bootsteps:BeatWatch")
+app.steps["consumer"].update({"workers.runtime.bootsteps:BeatWatch", "workers.runtime.periodic:Sweeps"})
 app.user_options["worker"].add(
     Option(["--without-libp2p"], is_flag=True, help="Leave the libp2p host to another worker.")
 )

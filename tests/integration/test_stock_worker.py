@@ -30,11 +30,11 @@ SITE_QUEUES = {"orchestrator", "network", "monitor"}
 
 @pytest.fixture(scope="module")
 def site() -> Iterator[Site]:
-    """A site whose Redis has a password."""
+    """A site whose Redis has a password, and whose beat does not compare rows with containers meanwhile."""
     for name in ("assets", "docker", "bwrap"):
         require(name)
     settings = {"DMS_BROKER_LISTEN": f"127.0.0.1:{free_port()}", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}
-    with running_site(settings) as found:
+    with running_site(settings | {"DMS_SWEEP_IDLE_S": "3600"}) as found:
         working.onboard_when_free(found)
         yield found
 
@@ -108,7 +108,8 @@ def test_flower_lists_the_tasks_of_a_deployment(site: Site, tmp_path: Path) -> N
             tasks = flower.get("/tasks", params={"state": "SUCCESS"}).json().values()
             return {task["name"] for task in tasks if deployment in (task["args"] or "")}
 
-        wait_for(lambda: "workers.tasks.orchestrate.advance" in done(), timeout_s=60, what="the tasks")
+        wanted = {"workers.tasks.orchestrate.advance", "workers.tasks.execute.start"}
+        wait_for(lambda: wanted <= done(), timeout_s=60, what="the tasks")
         working.reached(site, deployment, "Completed")
 
 
@@ -124,6 +125,22 @@ def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site) -> Non
     working.reached(site, working.deploy(site, TASK), "Completed")
     assert "1 node online" in celery(site, "status", "--timeout", "3").stdout
     assert working.process(site, "worker")["pid"] == worker
+
+
+def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
+    site: Site, docker_client
+) -> None:
+    deployment = working.deploy(site, working.ensemble("sleep 600", kind="task"))
+    working.reached(site, deployment, "Running")
+    supervisor = psutil.Process(working.process(site, "redis")["pid"]).parent()
+    supervisor.suspend()
+    try:
+        working.kill(site, "redis")
+        docker_client.containers.get(working.containers(deployment)[0]).kill()
+        wait_for(lambda: "wake workers.tasks.execute.collect" in site.log("worker"), what="the lost message")
+    finally:
+        supervisor.resume()
+    assert working.reached(site, deployment, "Failed")["Allocations"][0]["exit_code"] == 137
 
 
 def test_the_supervisor_brings_back_a_beat_that_was_killed(site: Site) -> None:

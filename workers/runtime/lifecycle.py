@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-import threading
-from collections.abc import Callable
+from functools import partial
 
 from django.conf import settings
 from django.db import Error as DatabaseFault
@@ -15,22 +14,21 @@ from capabilities.key.rules import agent, keystore
 from capabilities.key.rules.did import did_of
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import drop_leases
-from node.machine.services.hardware import WORKER_STARTED, node_event, record_facts, record_sample
+from node.machine.services.hardware import WORKER_STARTED, node_event
 from node.models import Node
-from node.selectors import local_node
 from node.wake import send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
 from workers.allocation import reconciliation
 from workers.executors.base import Executor
 from workers.executors.registry import executors
-from workers.executors.services import record_executors
 from workers.health.runner import ALARM, Runner
 from workers.runtime import heartbeat
 from workers.runtime.fencing import FENCE, now_s
 from workers.runtime.key_agent import KeyHolder
 from workers.runtime.leases import Leases
-from workers.tasks.execute import collect, take_up
+from workers.runtime.threads import in_thread
+from workers.tasks.execute import collect, take_over
 
 logger = logging.getLogger(__name__)
 
@@ -48,26 +46,15 @@ def _watch(executor: Executor, node: Node) -> None:
         STOPPING.wait(1.0)
 
 
-def _take_over() -> None:
-    node = local_node()
-    # Start the watches first, so that no error below prevents them. They also report earlier ends.
-    for executor in executors(node.identity.did).values():
-        name = f"watch-{executor.name}"
-        threading.Thread(target=_watch, args=(executor, node), name=name, daemon=True).start()
-    checks = Runner(node.pk, executors(node.identity.did))
-    threading.Thread(target=checks.run, args=(STOPPING,), name="health", daemon=True).start()
-    steps: dict[str, Callable[[], object]] = {
-        "event": lambda: node_event(node, WORKER_STARTED, "worker started"),
-        "executors": lambda: record_executors(node),
-        "facts": lambda: record_facts(node),
-        "sample": lambda: record_sample(node),
-        "waiting work": lambda: take_up(node),
-        "executions": lambda: reconciliation.compare(node),
-    }
-    for what, step in steps.items():
-        with reconciliation.guarded("taking over", what):
-            step()
-    close_old_connections()
+def _check_health(node: Node) -> None:
+    """Start the watches, which also report earlier ends, and then run the health checks.
+
+    The executors take a moment to load, and the worker serves its queues meanwhile.
+    """
+    having = executors(node.identity.did)
+    for executor in having.values():
+        in_thread(f"watch-{executor.name}", partial(_watch, executor, node))
+    Runner(node.pk, having).run(STOPPING)
 
 
 def _node_of_key() -> Node:
@@ -128,12 +115,16 @@ def forget_claims(node: Node) -> bool:
 
 
 def begin(node: Node) -> None:
-    """Start the node's threads. One of them adopts the executions, so that the worker serves its queues at once."""
-    threading.Thread(target=heartbeat.beat, args=(node, STOPPING), name="presence", daemon=True).start()
-    threading.Thread(target=Leases(node).run, args=(STOPPING,), name="leases", daemon=True).start()
+    """Start the node's threads, and send the task that adopts the executions."""
+    in_thread("heartbeat", partial(heartbeat.beat, node, STOPPING))
+    in_thread("leases", partial(Leases(node).run, STOPPING))
     if on_worker_node():
-        threading.Thread(target=FENCE.run, args=(STOPPING,), name="fence", daemon=True).start()
-    threading.Thread(target=_take_over, name="take-over", daemon=True).start()
+        in_thread("fence", partial(FENCE.run, STOPPING))
+    in_thread("health", partial(_check_health, node))
+    with reconciliation.guarded("noting the start of", node.name):
+        node_event(node, WORKER_STARTED, "worker started")
+    close_old_connections()
+    send(take_over.name, queue=f"executor.{node.pk}")
 
 
 def end(node: Node) -> None:

@@ -1,6 +1,6 @@
 """The entries of the schedule for given nodes, their rows for the admin, and a worker's part in both.
 
-A worker that starts sends each of its periodic tasks once, because it needs a sweep. It notes the runs in the rows.
+A worker that connects to the broker sends each of its periodic tasks once. It notes the runs in the rows.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from celery import Celery, current_app
+from celery import Celery, bootsteps, current_app
 from celery.beat import ScheduleEntry
-from celery.signals import task_postrun, worker_ready
+from celery.signals import task_postrun
 from django.db import Error as DatabaseFault
 from django.db import transaction
 from django.utils import timezone
@@ -106,10 +106,16 @@ def sweeps_send(queues: Iterable[str]) -> None:
         send(str(entry.task), *entry.args or (), queue=queue_of(entry), after_s=apart_s(place))
 
 
-@worker_ready.connect
-def sweep_at_start(sender: Any, **_: Any) -> None:
-    """Send the periodic tasks of the queues that this worker consumes."""
-    sweeps_send(consumed(sender.app))
+class Sweeps(bootsteps.StartStopStep):
+    """Sends the periodic tasks of the worker's queues whenever it has connected to the broker.
+
+    What happened without the broker has woken nobody, such as the end of a container.
+    """
+
+    requires = ("celery.worker.consumer.tasks:Tasks",)
+
+    def start(self, consumer: Any) -> None:
+        sweeps_send(consumed(consumer.app))
 
 
 @task_postrun.connect

@@ -24,6 +24,8 @@ from node.wake import send
 
 P = ParamSpec("P")
 SPARE_THREADS: Final = 2
+# `holder` reads the database. A thousand messages at once must not open more connections than PostgreSQL accepts.
+LOOKUPS: Final = threading.Semaphore(4)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +51,8 @@ class Part:
                 if not current_task or current_task.request.called_directly:
                     return work(*args, **kwargs)
                 queue = (current_task.request.delivery_info or {}).get("routing_key") or ""
-                call = Call(current_task.name, args, queue, self, holder(*args))
+                with LOOKUPS:
+                    call = Call(current_task.name, args, queue, self, holder(*args))
                 if POOL.enter(call):
                     try:
                         work(*args, **kwargs)

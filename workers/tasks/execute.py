@@ -11,6 +11,7 @@ from deployments.allocation.services.lifecycle import with_all
 from deployments.allocation.services.recovery import kept_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from node.machine.services.hardware import record_facts, record_sample
 from node.models import Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
@@ -58,6 +59,15 @@ def take_up(node: Node) -> None:
         start=lambda allocation_id: send_once(start.name, allocation_id, queue=here),
         stop=lambda allocation_id: send_once(stop.name, allocation_id, queue=here),
     )
+
+
+@shared_task
+def take_over() -> None:
+    """Adopt the executions that the node's previous worker has left, and continue its work."""
+    node = local_node()
+    for step in (record_executors, record_facts, record_sample, take_up, reconciliation.compare):
+        with reconciliation.guarded("taking over", node.name):
+            step(node)
 
 
 @shared_task

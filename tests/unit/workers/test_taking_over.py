@@ -1,9 +1,6 @@
-"""A worker that starts watches first, whatever else fails."""
+"""A worker that starts adopts the executions, whatever else fails."""
 
 from __future__ import annotations
-
-import threading
-from typing import Any
 
 import pytest
 from django.db import OperationalError
@@ -14,45 +11,22 @@ from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.runtime import lifecycle
-
-WAIT_S = 10
-
-
-class Watched:
-    """An executor that only says that it is being watched."""
-
-    name = "watched"
-
-    def __init__(self) -> None:
-        self.seen = threading.Event()
-
-    def watch(self, node_did: str, ended: Any, stop: threading.Event) -> None:
-        self.seen.set()
-        stop.wait(WAIT_S)
+from workers.tasks import execute
 
 
 @pytest.mark.django_db
-def test_nothing_that_fails_keeps_the_executions_from_being_watched(monkeypatch: pytest.MonkeyPatch) -> None:
-    node, executor, stop = world.make_node(), Watched(), threading.Event()
-    done: list[str] = []
+def test_nothing_that_fails_keeps_the_executions_from_being_compared(monkeypatch: pytest.MonkeyPatch) -> None:
+    node, done = world.make_node(), []
 
     def fail(*_: object, **__: object) -> None:
         raise OperationalError("away")
 
-    monkeypatch.setattr(lifecycle, "STOPPING", stop)
-    monkeypatch.setattr(lifecycle, "local_node", lambda: node)
-    monkeypatch.setattr(lifecycle, "executors", lambda did: {"watched": executor})
-    monkeypatch.setattr(lifecycle, "close_old_connections", lambda: None)
-    for name in ("record_executors", "record_facts", "record_sample"):
-        monkeypatch.setattr(lifecycle, name, fail)
-    monkeypatch.setattr(reconciliation, "take_up", fail)
-    monkeypatch.setattr(reconciliation, "compare", lambda node: done.append("compared"))
-    try:
-        lifecycle._take_over()
-        assert executor.seen.wait(WAIT_S)
-        assert done == ["compared"]
-    finally:
-        stop.set()
+    monkeypatch.setattr(execute, "local_node", lambda: node)
+    for name in ("record_executors", "record_facts", "record_sample", "take_up"):
+        monkeypatch.setattr(execute, name, fail)
+    monkeypatch.setattr(reconciliation, "compare", done.append)
+    execute.take_over()
+    assert done == [node]
 
 
 @pytest.mark.django_db

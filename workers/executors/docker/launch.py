@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -235,19 +235,11 @@ class Launch:
         return f"{provision.OF_CONTAINER}{found[0]['Id']}"
 
     def _created(self, document: dict[str, Any]) -> str:
-        """Create the container, and the deployment's network beside it: most engines need that only for the start."""
-        client, made = self._engine.client(), ""
-        deployment = self._request.deployment_id
-        beside = self._networks.ensured(deployment) if self._own_network else nullcontext()
-        try:
-            with beside:
-                made = str(
-                    client.create_container_from_config(document, name=self._name)["Id"]  # type: ignore[no-untyped-call]
-                )
-        except ExecutorError:
-            if made:  # its network could not be created
-                self._discard(made)
-            raise
+        """Create the container, and before it the deployment's network if that is missing."""
+        client, deployment = self._engine.client(), self._request.deployment_id
+        if self._own_network:
+            self._networks.ensure(deployment)
+        made = str(client.create_container_from_config(document, name=self._name)["Id"])  # type: ignore[no-untyped-call]
         if self._own_network and self._own_network != self._networks.name(deployment):
             # The network may belong to another deployment by now, because this one has ended meanwhile.
             self._discard(made)

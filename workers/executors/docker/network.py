@@ -14,7 +14,6 @@ import os
 import threading
 import uuid
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network
@@ -184,17 +183,6 @@ class Networks:
                 self._create(name, label)
                 self._known.add(name)
         return name
-
-    @contextmanager
-    def ensured(self, deployment_id: str) -> Iterator[None]:
-        """Create the deployment's network, when it does not exist, beside what the block does. It exists afterwards."""
-        if self.name(deployment_id) in self._known:
-            yield
-            return
-        with ThreadPoolExecutor(1, "docker-network") as pool:
-            made = pool.submit(self.ensure, deployment_id)
-            yield
-            made.result()
 
     def forget(self, deployment_id: str) -> None:
         """Forget that the network exists, so that the next `ensure` asks the engine."""
