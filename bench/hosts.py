@@ -184,7 +184,7 @@ class Sites:
         parts = build_host(plan)
         network: Any = parts.host.get_network()
         # All ways of the library to connect end in this method.
-        own, dial = str(parts.host.get_id()), network._dial_addr_single_attempt  # noqa: SLF001
+        own, dial = str(parts.host.get_id()), network._dial_addr_single_attempt
 
         async def dial_addr(address: Any, peer: Any, *more: Any, **options: Any) -> Any:
             if (own, str(peer)) in self._apart:
@@ -192,7 +192,7 @@ class Sites:
                 raise SwarmException("the link is cut")
             return await dial(address, peer, *more, **options)
 
-        network._dial_addr_single_attempt = dial_addr  # noqa: SLF001
+        network._dial_addr_single_attempt = dial_addr
         self._networks[own] = network
         return parts
 

@@ -22,10 +22,7 @@ import multiaddr
 from libp2p import new_host
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pair
-from libp2p.io import trio as trio_io
 from libp2p.network.config import ConnectionConfig
-from libp2p.network.connection import swarm_connection
-from libp2p.pubsub import gossipsub as gossipsub_library
 from libp2p.pubsub import pubsub as pubsub_library
 from libp2p.pubsub.gossipsub import PROTOCOL_ID, PROTOCOL_ID_V11, PROTOCOL_ID_V12
 from libp2p.pubsub.rpc_queue import RpcQueue
@@ -35,19 +32,15 @@ from libp2p.rcmgr.connection_limits import ConnectionLimits
 from libp2p.security.noise.transport import PROTOCOL_ID as NOISE
 from libp2p.security.noise.transport import Transport as NoiseTransport
 from libp2p.stream_muxer import muxer_multistream
-from libp2p.stream_muxer.yamux import yamux
 from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX
 from libp2p.stream_muxer.yamux.yamux import Yamux
-from libp2p.transport.tcp import tcp
 
 from capabilities.rules.numbers import NUMBERS
 from node.network.admission import TOPICS
 from workers.p2p.loop.broadcasts.reader import PacedPubsub
-from workers.p2p.loop.broadcasts.router import Router, signed_record
-from workers.p2p.loop.connections.locks import EagerNetStream, EagerTcp
+from workers.p2p.loop.broadcasts.router import Router
 from workers.p2p.loop.connections.negotiation import Negotiator
-from workers.p2p.loop.connections.peer_limits import LimitedYamux, set_limits
-from workers.p2p.loop.connections.streams import Stream, skip_stream_notices
+from workers.p2p.loop.connections.peer_limits import LimitedYamux, limit_inbound, set_limits
 from workers.p2p.loop.dht import Routing
 from workers.p2p.loop.limits import connections_max
 from workers.p2p.rules.settings import Plan
@@ -56,16 +49,6 @@ HEARTBEAT_S = 1
 NEVER_S = 365 * 86_400.0
 # These libraries log the faults of peers as errors, although this host tries again.
 NOISY = ("libp2p", "aioquic", "quic", "zeroconf", "multiaddr")
-# The library uses what has these names in its modules, whatever the options say.
-REPLACED = (
-    (gossipsub_library, "env_to_send_in_RPC", signed_record),
-    (pubsub_library, "env_to_send_in_RPC", signed_record),
-    (muxer_multistream, "Yamux", LimitedYamux),
-    (yamux, "YamuxStream", Stream),
-    (swarm_connection, "NetStream", EagerNetStream),
-    (tcp, "TrioTCPStream", EagerTcp),
-    (trio_io, "TrioTCPStream", EagerTcp),
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +63,8 @@ class Parts:
 
 def build_host(plan: Plan) -> Parts:
     """Create the parts within a trio loop, without starting them."""
-    for module, name, ours in REPLACED:
-        setattr(module, name, ours)
+    # The library has no options for these: it uses what has these names in its modules.
+    muxer_multistream.Yamux = LimitedYamux
     library: Any = pubsub_library
     library.RpcQueue = functools.partial(RpcQueue, NUMBERS.p2p_queue_max)
     library.SUBSCRIPTION_CHANNEL_SIZE = NUMBERS.p2p_queue_max
@@ -120,9 +103,8 @@ def build_host(plan: Plan) -> Parts:
             enable_graceful_degradation=False,
         ),
     )
-    host.get_network()._inbound_limiter.total_tokens = inbound + NUMBERS.p2p_connections_opening_max
     set_limits(host.get_network())
-    skip_stream_notices(host.get_network())
+    limit_inbound(host.get_network(), inbound + NUMBERS.p2p_connections_opening_max)
     host.multiselect_client = Negotiator()
     router: Any = Router(
         protocols=[PROTOCOL_ID_V12, PROTOCOL_ID_V11, PROTOCOL_ID],

@@ -34,7 +34,7 @@ from workers.p2p.loop.connections.streams import reset_stream
 from workers.p2p.loop.host import Parts
 from workers.p2p.loop.outside import Wanted
 from workers.p2p.loop.storage import members_read, members_write
-from workers.p2p.rules.framing import frame_read, framed
+from workers.p2p.rules.framing import ReadAhead, frame_read, framed
 
 logger = logging.getLogger(__name__)
 PROTOCOL = "/nunet/members/0.0.1"
@@ -209,8 +209,9 @@ class Members:
                 self._goodbye_done(peer_id)
 
     async def _heard(self, stream: Any, peer_id: str) -> None:
+        read = ReadAhead(stream.read).read
         try:
-            while (data := await frame_read(stream.read, MESSAGE_MAX_BYTES)) is not None:
+            while (data := await frame_read(read, MESSAGE_MAX_BYTES)) is not None:
                 message = Message.parse(json.loads(data))
                 if message.kind is Kind.ACK and message.sequence == GOODBYE:
                     self._goodbye_done(peer_id)

@@ -20,7 +20,7 @@ def observed_rows(parts: Parts) -> list[list[str]]:
     """Return for each direct connection: peer id, the peer's address, and this host's address as the peer sees it."""
     kept = getattr(parts.host, "_observed_addr_manager", None)
     rows = []
-    for _, seen, _, ref in list(kept._conn_observations.values()) if kept else []:  # noqa: SLF001 - no other way
+    for _, seen, _, ref in list(kept._conn_observations.values()) if kept else []:
         conn = ref()
         peer = getattr(getattr(conn, "muxed_conn", None), "peer_id", None)
         if peer is not None:

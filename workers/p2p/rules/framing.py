@@ -28,7 +28,10 @@ def length_of(head: bytes, most: int) -> int:
 
 
 class ReadAhead:
-    """Reads more than it is asked for, so that a length and its message need one system call."""
+    """Reads more than it is asked for, so that a length and its message need one read.
+
+    A read from a socket is a system call, and libp2p answers each read from a stream with a message about its window.
+    """
 
     def __init__(self, read: Callable[[int], Awaitable[bytes]]) -> None:
         self._read = read

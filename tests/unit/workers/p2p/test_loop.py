@@ -35,10 +35,8 @@ from tests.unit.workers.p2p.running import (
 )
 from workers.p2p.loop.outside import Wanted
 
-issue_and_cache_local_record = pytest.importorskip("libp2p.peer.peerstore").issue_and_cache_local_record
 basic_host = pytest.importorskip("libp2p.host.basic_host")
 StreamFailure = pytest.importorskip("libp2p.host.exceptions").StreamFailure
-recording = pytest.importorskip("workers.p2p.loop.broadcasts.router")
 main = pytest.importorskip("workers.p2p.loop.main")
 members = pytest.importorskip("workers.p2p.loop.members")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
@@ -290,23 +288,6 @@ def test_that_a_message_is_here_already_is_told_of_large_ones_alone(monkeypatch)
         here.publish("/nunet/hello", large)
         wait_for(lambda: len(there.gossiped) == 2)
         assert set(told) == {large}
-
-
-def test_a_record_is_the_latest_one_as_soon_as_there_is_a_later_one(monkeypatch):
-    made = noted(monkeypatch, main, "build_host")
-    told = []
-
-    def changes():
-        host = made[0].host
-        told.append(recording.signed_record(host)[0])
-        told.append(recording.signed_record(host)[0])
-        told.append(issue_and_cache_local_record(host))
-        told.append(recording.signed_record(host)[0])
-
-    with running() as make:
-        make().within(changes)
-        wait_for(lambda: len(told) == 4)
-    assert told[0] == told[1] != told[2] == told[3]
 
 
 def test_who_answers_a_hello_and_passes_on_messages_is_credited():

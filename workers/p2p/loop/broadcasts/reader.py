@@ -26,6 +26,7 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 from capabilities.rules.numbers import NUMBERS
 from node.network.buckets import Bucket
 from workers.p2p.loop.connections.failures import FAULTS, unspoken
+from workers.p2p.rules.framing import ReadAhead
 
 logger = logging.getLogger(__name__)
 # The cost of a packet that only says which messages a peer does not need (IDONTWANT): one follows each message.
@@ -118,12 +119,12 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
         pace = self._paces.setdefault(
             who, Bucket(NUMBERS.p2p_gossip_read_per_s, NUMBERS.p2p_gossip_read_burst)
         )
-        record = b""
+        record, reader = b"", ReadAhead(stream.read)
         while self.manager.is_running:
             while (banned_s := watch.banned_s(who)) > 0:
                 await trio.sleep(min(banned_s, 1.0))
             try:
-                read = await read_varint_prefixed_bytes_limited(stream, NUMBERS.p2p_gossip_read_max_bytes)
+                read = await read_varint_prefixed_bytes_limited(reader, NUMBERS.p2p_gossip_read_max_bytes)
                 rpc = rpc_pb2.RPC.FromString(read)
             except MessageTooLarge:
                 watch.blamed(who, "size")

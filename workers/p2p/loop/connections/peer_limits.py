@@ -22,7 +22,6 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.limits import address_key
-from workers.p2p.loop.connections.locks import EagerLock
 
 logger = logging.getLogger(__name__)
 
@@ -30,24 +29,11 @@ logger = logging.getLogger(__name__)
 class LimitedYamux(Yamux):  # type: ignore[misc]  # the library's types are loose
     """A connection that ends when too many of its bytes wait to be read."""
 
-    def __init__(self, *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
-        self.streams_lock: Any = EagerLock()
-        self._write_lock: Any = EagerLock()
-
-    async def _write_frame(self, data: bytes) -> None:
-        # The library adds a turn of the loop, although the socket has just taken one.
-        async with self._write_lock:
-            await self.secured_conn.write(data)
-
     async def _read_data_body(self, length: int) -> bytes:
         waiting = sum(len(held) for held in self.stream_buffers.values())
         if waiting + length > NUMBERS.p2p_unread_max_bytes:
             # The library closes the connection after this exception.
             raise trio.TooSlowError
-        if self.secured_conn.high_watermark - self.secured_conn.low_watermark >= length:
-            # The body came with its header, and needs no time limit.
-            return bytes(await self.secured_conn.read(length))
         return bytes(await super()._read_data_body(length))
 
 
@@ -96,6 +82,11 @@ def set_limits(network: Any) -> None:
 
     network.set_stream_handler(contained)
     network._do_handle_inbound_connection = inbound
+
+
+def limit_inbound(network: Any, most: int) -> None:
+    """Let peers open only so many connections. Without its own search for peers, the library lets them take all."""
+    network._inbound_limiter.total_tokens = most
 
 
 def _counted(link: Any) -> str:
