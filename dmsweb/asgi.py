@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 
-import django
+from django.core.asgi import get_asgi_application
 
 from dmsweb.launch.assets import assets_try
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
 # WhiteNoise lists the static files once, when the middleware is loaded.
 assets_try()
-django.setup(set_prefix=False)
+# This loads the apps, which the imports below need.
+django_application = get_asgi_application()
 
 from channels.auth import AuthMiddlewareStack  # noqa: E402
 from channels.routing import ProtocolTypeRouter, URLRouter  # noqa: E402
@@ -19,24 +20,22 @@ from channels.routing import ProtocolTypeRouter, URLRouter  # noqa: E402
 from dmsweb.accounts.password import middleware  # noqa: E402
 from dmsweb.accounts.password.gate import PasswordGate  # noqa: E402
 from dmsweb.api.bandwidth import Widths  # noqa: E402
-from dmsweb.api.envelopes import Envelopes  # noqa: E402
-from dmsweb.api.limits import BodyLimit  # noqa: E402
+from dmsweb.api.limits import BodyLength, BodyLimit  # noqa: E402
 from dmsweb.api.request_head import RequestHead  # noqa: E402
+from dmsweb.api.streams import Streams  # noqa: E402
 from dmsweb.api.uploads import Uploads  # noqa: E402
-from dmsweb.handler import Handler  # noqa: E402
 from dmsweb.origins import OwnPages  # noqa: E402
 from dmsweb.proxy.front import Services  # noqa: E402
+from dmsweb.request_threads import KeptThreads  # noqa: E402
 from dmsweb.setup.web import WebProcess  # noqa: E402
 from dmsweb.sockets.urls import websocket_urlpatterns  # noqa: E402
 from dmsweb.warm import warm  # noqa: E402
 
-http = Handler()
+http = BodyLength(KeptThreads(Streams(django_application)))
 site = ProtocolTypeRouter(
     {
         "http": Uploads(
-            BodyLimit(
-                Widths(Envelopes(PasswordGate(http, checks=middleware.checks, answer=middleware.answer)))
-            )
+            BodyLimit(Widths(PasswordGate(http, checks=middleware.checks, answer=middleware.answer)))
         ),
         "websocket": OwnPages(AuthMiddlewareStack(URLRouter(websocket_urlpatterns))),
     }

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 from collections.abc import Callable
 
+from django.conf import settings
 from django.contrib.messages.middleware import MessageMiddleware
-from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed
+from django.http import HttpRequest, HttpResponse, HttpResponseNotAllowed, HttpResponsePermanentRedirect
+from django.middleware.common import CommonMiddleware
 from django.shortcuts import render
 
 from capabilities.rules.full_disk import disk_full
@@ -31,6 +34,16 @@ class RequestIdMiddleware:
             response = self.get_response(request)
         response.headers[HEADER] = chosen
         return response
+
+
+class HostMiddleware(CommonMiddleware):
+    """Django's CommonMiddleware, which here lets envelopes arrive under a name that is not in ALLOWED_HOSTS."""
+
+    def process_request(self, request: HttpRequest) -> HttpResponsePermanentRedirect | None:
+        """Check the Host header, unless the request brings an envelope."""
+        if request.method == "POST" and re.match(settings.DMS_ENVELOPE_PATHS, request.path.removeprefix("/")):
+            return None
+        return super().process_request(request)
 
 
 class PageMessagesMiddleware(MessageMiddleware):

@@ -1,4 +1,8 @@
-"""The threads that answer requests. A few are kept with their connections to the database, and the others end."""
+"""The threads that answer requests. A few are kept with their connections to the database, and the others end.
+
+Django would start a thread for each request and connect anew, which nearly doubles the work of a small request. It has
+no pool of connections for SQLite.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import TypeVar
 
+from asgiref.sync import ThreadSensitiveContext
 from django.db import connections
+
+from dmsweb.api.limits import Application, Receive, Scope, Send
 
 Result = TypeVar("Result")
 # PostgreSQL accepts only a hundred connections, and each idle thread has one.
@@ -23,8 +30,21 @@ def request_thread() -> Iterator[ThreadPoolExecutor]:
     try:
         yield thread
     finally:
-        # After a lost connection the view may still run. The thread is free when it gets to this call.
+        # The view of a cancelled request may still run. The thread is free when it gets to this call.
         thread.submit(_free, thread)
+
+
+class KeptThreads:
+    """ASGI middleware that runs the synchronous code of a request in such a thread."""
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass the request on."""
+        with request_thread() as thread:
+            async with ThreadSensitiveContext(executor=thread):
+                await self._application(scope, receive, send)
 
 
 async def in_request_thread(work: Callable[..., Result], *arguments: object) -> Result:

@@ -7,8 +7,7 @@ embedded Redis' private socket), DMS_ALLOWED_HOSTS, DMS_PUBLIC_URL (https://... 
 from __future__ import annotations
 
 import sys
-from types import ModuleType
-from typing import Any, cast
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from capabilities.rules.numbers import NUMBERS
@@ -47,7 +46,9 @@ DMS_TLS_SELF = tls_self()
 SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_PROTO", "https") if HTTPS else None
 SESSION_COOKIE_SECURE = CSRF_COOKIE_SECURE = HTTPS or DMS_TLS_SELF
 SECURE_SSL_REDIRECT = HTTPS
-SECURE_REDIRECT_EXEMPT = [r"^livez$", r"^readyz$", r"^tls/allowed$"]
+# Signed envelopes are taken at every address of the site: their signatures count, and not the way that they took.
+DMS_ENVELOPE_PATHS = r"^api/v1/actor/(send|invoke|broadcast)$"
+SECURE_REDIRECT_EXEMPT = [r"^livez$", r"^readyz$", r"^tls/allowed$", DMS_ENVELOPE_PATHS]
 # Browsers remember this for the whole time. Subdomains may belong to somebody else and have no TLS.
 SECURE_HSTS_SECONDS = env_int("DMS_HSTS_S", 31_536_000) if HTTPS else 0
 SECURE_HSTS_INCLUDE_SUBDOMAINS = HTTPS and env_bool("DMS_HSTS_SUBDOMAINS", False)
@@ -66,8 +67,7 @@ SESSION_COOKIE_SAMESITE = "Lax"
 INSTALLED_APPS = [
     # This comes first, so that its management commands replace those of the same name.
     "dmsweb.setup",
-    # `dmsweb.urls` loads the admin's modules, so only processes that serve pages need them.
-    "django.contrib.admin.apps.SimpleAdminConfig",
+    "dmsweb.admin.AdminConfig",
     "django.contrib.auth",
     "django.contrib.contenttypes",
     "django.contrib.sessions",
@@ -99,7 +99,7 @@ MIDDLEWARE = [
     "django.middleware.security.SecurityMiddleware",
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
-    "django.middleware.common.CommonMiddleware",
+    "dmsweb.middleware.HostMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "dmsweb.middleware.PageMessagesMiddleware",
@@ -107,6 +107,7 @@ MIDDLEWARE = [
     "django_htmx.middleware.HtmxMiddleware",
     "allauth.account.middleware.AccountMiddleware",
     "dmsweb.middleware.SecurityPolicyMiddleware",
+    "dmsweb.api.streams.StreamRightMiddleware",
     "dmsweb.middleware.RefusedMiddleware",
     "dmsweb.accounts.password.middleware.BusyMiddleware",
 ]
@@ -265,12 +266,6 @@ def _sqlite(name: str) -> dict[str, Any]:
 
 
 DATABASES = _databases()
-if "postgresql" not in DATABASES["default"]["ENGINE"]:
-    # Django REST framework imports these fields where it can, and with them the driver of PostgreSQL.
-    sys.modules.setdefault("django.contrib.postgres.fields", cast("ModuleType", None))
-# redis imports these where it can, which takes a process 120 ms. `node.logger.rules.spans` frees them for traces.
-for _module in ("opentelemetry.metrics", "opentelemetry.sdk.metrics"):
-    sys.modules.setdefault(_module, cast("ModuleType", None))
 DATABASE_ROUTERS = ["dmsweb.database.router.NonceRouter"]
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 

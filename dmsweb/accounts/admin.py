@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from allauth.account.decorators import secure_admin_login
 from allauth.account.models import EmailAddress
 from allauth.mfa.models import Authenticator
 from allauth.socialaccount.models import SocialAccount, SocialApp, SocialToken
@@ -28,15 +27,10 @@ from capabilities.people.rules import description_of
 from dmsweb.accounts.models import ApiToken, DeviceLogin, LoginLink, PersonInvitation, User
 from node.admin import invoke_told
 
-admin.site.site_header = "dmsweb"
-admin.site.site_title = "dmsweb"
-admin.site.index_title = "Settings"
 # This site uses capabilities instead of Django's groups and permissions.
 admin.site.unregister(Group)
 # Write access to these rows would allow logging in as somebody else. They are registered again below, read-only.
 admin.site.unregister([EmailAddress, Authenticator, SocialAccount, SocialApp, SocialToken, UserSession])
-# The admin's own login page has neither second factors nor limits.
-admin.site.login = secure_admin_login(admin.site.login)  # type: ignore[method-assign]
 
 
 @admin.register(User)

@@ -95,6 +95,26 @@ class BodyLimit:
         )
 
 
+class BodyLength:
+    """ASGI middleware that reads a chunked body and gives it its length. Django's parsers read none without one."""
+
+    def __init__(self, application: Application) -> None:
+        self._application = application
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass the request on, a chunked one after its whole body has arrived."""
+        if b"transfer-encoding" not in dict(scope["headers"]):
+            await self._application(scope, receive, send)
+        elif (body := await body_of(receive)) is not None:
+            unread = [{"type": "http.request", "body": body}]
+
+            async def again() -> MutableMapping[str, Any]:
+                return unread.pop() if unread else await receive()
+
+            headers = [*scope["headers"], (b"content-length", b"%d" % len(body))]
+            await self._application({**scope, "headers": headers}, again, send)
+
+
 async def refuse(send: Send, refusal: Refusal) -> None:
     """Answer with a problem document, and close the connection: the body may still be on its way."""
     headers = [(b"content-type", b"application/problem+json"), (b"connection", b"close")]

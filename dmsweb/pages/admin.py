@@ -7,8 +7,6 @@ from typing import Any
 from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
-from django.template.response import TemplateResponse
-from django.views.decorators.cache import never_cache
 
 from capabilities.admin import TokenAdmin
 from capabilities.caller import identity_of
@@ -26,22 +24,15 @@ REVOKE = "/dms/cap/revoke"
 SHOWN = 10
 
 
-@never_cache
-def index(request: HttpRequest, extra_context: Any = None) -> TemplateResponse:
-    """Show the machines with what they offer, what runs, and the way to everything else."""
+def overview(request: HttpRequest) -> dict[str, Any]:
+    """Return the machines and the unfinished deployments for the first page."""
     identity = identity_of(request)
     unfinished = visible_to(identity).filter(status__in=states.UNFINISHED).order_by("-created_at")
-    context = admin.site.each_context(request) | {
-        "title": admin.site.index_title,
+    return {
         "nodes": node_rows(identity),
         "rows": deployment_rows(list(light(unfinished)[:SHOWN])),
         "total": unfinished.count(),
-        "app_list": admin.site.get_app_list(request),
     }
-    return TemplateResponse(request, "admin/index.html", context)
-
-
-admin.site.index = index  # type: ignore[method-assign]
 
 
 class GrantingTokenAdmin(TokenAdmin):

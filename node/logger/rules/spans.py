@@ -1,15 +1,14 @@
 """Spans of behaviors, of the tasks that they wake, and of calls to executors, in OpenTelemetry's form.
 
-A behavior starts a trace; everything else only adds to one, so that periodic tasks leave none. OpenTelemetry's library
-takes 170 ms and 6 MB, so a process loads it only when traces are switched on. Spans have names, ids and codes. They
-have no texts of errors, which may contain what a person typed.
+A behavior starts a trace; everything else only adds to one, so that periodic tasks leave none. A process loads
+OpenTelemetry's exporter only when traces are switched on. Spans have names, ids and codes. They have no texts of
+errors, which may contain what a person typed.
 """
 
 from __future__ import annotations
 
 import contextvars
 import logging
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
-    from opentelemetry.sdk.trace.export import SpanExportResult
 
 logger = logging.getLogger(__name__)
 # The current span as a W3C traceparent: version, trace, span, flags. Wake-ups carry it to other processes.
@@ -61,35 +59,31 @@ class Traces:
             threading.Thread(target=old.shutdown, name="traces-end", daemon=True).start()
 
     def _made(self, url: str, api_key: str, interval_s: int) -> TracerProvider:
-        for name in [
-            name for name, module in sys.modules.items() if module is None and name.startswith(_LIBRARY)
-        ]:
-            del sys.modules[name]  # the settings have kept redis from importing them
         import requests
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.resources import Resource
         from opentelemetry.sdk.trace import TracerProvider
-        from opentelemetry.sdk.trace.export import BatchSpanProcessor
+        from opentelemetry.sdk.trace.export import BatchSpanProcessor, SpanExportResult
 
         library = logging.getLogger(_LIBRARY)
         library.propagate = False
         library.handlers = [_Faults(self)]
         session = requests.Session()
         session.trust_env = False
-        exporter = OTLPSpanExporter(
+        count = self._count
+
+        class Counted(OTLPSpanExporter):
+            def export(self, spans: Sequence[ReadableSpan]) -> SpanExportResult:
+                result = super().export(spans)
+                count(len(spans), arrived=result is SpanExportResult.SUCCESS, url=url)
+                return result
+
+        exporter = Counted(
             url,
             headers={"Authorization": f"ApiKey {api_key}"} if api_key else {},
             timeout=NUMBERS.logger_timeout_s,
             session=session,
         )
-        export = exporter.export
-
-        def counted(spans: Sequence[ReadableSpan]) -> SpanExportResult:
-            result = export(spans)
-            self._count(len(spans), arrived=result.name == "SUCCESS", url=url)
-            return result
-
-        exporter.export = counted  # type: ignore[method-assign]
         members = {"service.name": "dmsweb", "dms.process": process_name(), "dms.node": Writer.node}
         provider = TracerProvider(resource=Resource(members), shutdown_on_exit=False)
         provider.add_span_processor(BatchSpanProcessor(exporter, schedule_delay_millis=interval_s * 1000))

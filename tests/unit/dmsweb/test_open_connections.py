@@ -335,9 +335,10 @@ async def test_every_socket_and_every_stream_is_in_the_matrix() -> None:
     def having(pattern: str) -> set[str]:
         return {name for name, text in sources.items() if re.search(pattern, text)}
 
-    assert having(r"\b(StreamingHttpResponse|FileResponse)\b") == {"deployments/sharing/checks.py"}
+    assert having(r"\b(StreamingHttpResponse|FileResponse)[()]") == {"deployments/sharing/checks.py"}
     streams = having(r"(?<!class )\bCheckedStream\(|async def __call__\(self, scope") - having(r"\(Watched, ")
     # These serve nobody for long: they limit the time of a body, or only pass a request on.
-    short = {"dmsweb/handler.py", "dmsweb/origins.py", "dmsweb/accounts/password/gate.py"}
-    short |= {f"dmsweb/api/{name}.py" for name in ("bandwidth", "envelopes", "limits", "request_head")}
+    short = {"dmsweb/origins.py", "dmsweb/request_threads.py", "dmsweb/accounts/password/gate.py"}
+    short |= {f"dmsweb/api/{name}.py" for name in ("bandwidth", "limits", "request_head", "streams")}
+    short |= {"dmsweb/setup/web.py"}
     assert sockets | streams - short == {*SERVED_BY.values(), *OF_SITES}

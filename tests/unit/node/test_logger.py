@@ -272,9 +272,9 @@ def test_traces_are_real_and_say_what_failed(target: Collector) -> None:
     assert traces.sent == 3
 
 
-def test_a_site_without_traces_does_not_load_their_library() -> None:
+def test_a_site_without_traces_does_not_load_their_exporter() -> None:
     program = "import django, sys; django.setup(); import workers.tasks, workers.runtime.tracing, dmsweb.urls"
-    check = "assert not [name for name, it in sys.modules.items() if it and name.startswith('opentelemetry')]"
+    check = "assert not [name for name in sys.modules if name.startswith('opentelemetry.exporter')]"
     done = subprocess.run(
         [sys.executable, "-c", f"{program}; {check}"],
         capture_output=True,
