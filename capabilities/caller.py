@@ -10,9 +10,9 @@ from capabilities.services import identity_for_user, narrowed, remember
 
 def identity_of(request: Any) -> Identity:
     """Return the identity of the request's user, limited by the scope of an API token. Read once per request."""
-    identity: Identity | None = getattr(request, "_dms_identity", None)
+    identity: Identity | None = getattr(request, "dms_identity", None)
     if identity is None:
-        identity = request._dms_identity = remember(identity_for_user(request.user))
+        identity = request.dms_identity = remember(identity_for_user(request.user))
         narrowed(identity, getattr(getattr(request, "auth", None), "scope", None))
     return identity
 

@@ -7,6 +7,7 @@ PostgreSQL stores long values outside the row and does not need this.
 
 from __future__ import annotations
 
+from copy import copy
 from typing import Any
 
 from django.db.migrations.operations.base import Operation
@@ -30,12 +31,15 @@ class ColumnsLast(Operation):
         state.reload_model(app_label, self.model_name.lower())
 
     def database_forwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
-        """Rebuild the table on SQLite, as the change of a column does."""
+        """Rebuild the table on SQLite. Django does that for the change of a column, so one is said to have changed."""
         model = to_state.apps.get_model(app_label, self.model_name)
         if schema_editor.connection.vendor == "sqlite" and self.allow_migrate_model(
             schema_editor.connection.alias, model
         ):
-            schema_editor._remake_table(model)
+            field = model._meta.get_field(self.columns[-1])
+            before = copy(field)
+            before.null = not field.null
+            schema_editor.alter_field(model, before, field)
 
     def database_backwards(self, app_label: str, schema_editor: Any, from_state: Any, to_state: Any) -> None:
         """Keep the order, because no other operation depends on it."""

@@ -36,9 +36,9 @@ def move(folder: Path) -> None:
     found = apps.get_models(include_auto_created=True)
     tables = [model for model in found if model._meta.managed and not model._meta.proxy]
     # PostgreSQL checks references at the end of the transaction, so the order of the tables does not matter.
-    with transaction.atomic(using=NEW):
+    with transaction.atomic(using=NEW), connections[NEW].cursor() as cursor:
         for model in tables:
-            model._base_manager.using(NEW).all()._raw_delete(NEW)
+            cursor.execute(f'DELETE FROM "{model._meta.db_table}"')  # noqa: S608 - the name of a model's table
         for model in tables:
             for rows in _batches(model):
                 _write(model, rows)
@@ -86,10 +86,15 @@ def _write_alone(model: type[models.Model], row: Any) -> None:
 
 
 def _insert(model: type[models.Model], rows: Sequence[Any]) -> None:
-    # With `raw`, no field sets itself to the present time.
-    model._base_manager.using(NEW)._insert(  # type: ignore[attr-defined]
-        rows, fields=model._meta.local_concrete_fields, using=NEW, raw=True
-    )
+    """Insert rows as they are. With `bulk_create`, fields such as `updated_at` would take the present time."""
+    connection, fields = connections[NEW], model._meta.local_concrete_fields
+    columns = ", ".join(f'"{field.column}"' for field in fields)
+    places = ", ".join(["%s"] * len(fields))
+    values = [
+        [field.get_db_prep_save(getattr(row, field.attname), connection) for field in fields] for row in rows
+    ]
+    with connection.cursor() as cursor:
+        cursor.executemany(f'INSERT INTO "{model._meta.db_table}" ({columns}) VALUES ({places})', values)  # noqa: S608
 
 
 def _accepted(value: Any) -> Any:

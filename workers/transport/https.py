@@ -16,10 +16,11 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+import httpx
+
 from capabilities.rules.numbers import NUMBERS
 from node.peers.rules.addresses import PIN_MARK, address_check
 from node.peers.rules.delivery import RefusedThere, Step, Unreachable, step_of, unknown_name
-from node.sync_http import httpx
 from node.workers.stopping import cut_when_stopping
 
 

@@ -67,7 +67,8 @@ class CheckedAdapter(OpenIDConnectOAuth2Adapter):  # type: ignore[misc]
             )
             data = {"id_token": claims}
             if config.get("userinfo_endpoint"):
-                data["userinfo"] = same_person(claims, self._fetch_user_info(token.token))
+                told = provider_get(config["userinfo_endpoint"], {"Authorization": f"Bearer {token.token}"})
+                data["userinfo"] = same_person(claims, told)
         except Distrusted as error:
             raise Untrusted(str(error)) from error
         return self.get_provider().sociallogin_from_response(request, data)
@@ -94,10 +95,10 @@ class CheckedProvider(OpenIDConnectProvider):  # type: ignore[misc]
         return params
 
 
-def provider_get(address: str) -> Any:
+def provider_get(address: str, headers: dict[str, str] | None = None) -> Any:
     """Return the JSON document at an address of the provider."""
     with get_adapter().get_requests_session() as session:
-        answer = session.get(address)
+        answer = session.get(address, headers=headers)
         answer.raise_for_status()
     return answer.json()
 

@@ -12,13 +12,14 @@ from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
+import httpx
+
 from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules import frames
 from deployments.logs.rules.frames import Frame
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import site_urls
-from node.sync_http import httpx
 
 CONNECT_TIMEOUT_S = 5.0
 READ_TIMEOUT_S = 60.0

@@ -9,10 +9,13 @@ import click
 from capabilities.rules.times import seconds
 
 
-class Finite(click.FloatRange):
-    """A number between the bounds that is neither NaN nor infinite."""
+class Finite(click.ParamType[float]):
+    """A number that is neither NaN nor infinite, and not below `least`."""
 
     name = "number"
+
+    def __init__(self, least: float | None = None) -> None:
+        self._range = click.FloatRange(min=least)
 
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Return the number. Any other value is a usage error."""
@@ -22,11 +25,7 @@ class Finite(click.FloatRange):
             number = math.nan
         if not math.isfinite(number):
             self.fail(f"{value!r} is not a number", param, ctx)
-        return float(super().convert(number, param, ctx))
-
-    def _describe_range(self) -> str:
-        """Return the bounds for the help text. Without bounds, click itself would write `x<=None`."""
-        return "" if self.min is None and self.max is None else super()._describe_range()
+        return float(self._range.convert(number, param, ctx))
 
 
 class Seconds(Finite):

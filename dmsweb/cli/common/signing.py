@@ -10,6 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import httpx
+
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey, Signer
@@ -23,7 +25,6 @@ from dmsweb.cli.rights.key_ledger import ledger_of
 from node.actors.rules.envelope import Envelope, compose
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import address_check
-from node.sync_http import httpx
 
 
 def signed_envelope(

@@ -33,7 +33,7 @@ WHO = {
     type=click.Choice(list(WHO)),
     help="People with a login who may see the deployment, anybody with a new link, or everybody.",
 )
-@click.option("--for", "for_s", type=Seconds(min=60), default="7d", help="How long a new link is valid.")
+@click.option("--for", "for_s", type=Seconds(60), default="7d", help="How long a new link is valid.")
 @click.option(
     "--domain", help="Give it a host name of its own, for which DNS leads to the site; '' removes it."
 )

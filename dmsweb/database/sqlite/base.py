@@ -132,28 +132,35 @@ class DatabaseWrapper(base.DatabaseWrapper):
         if self._gate is not None and inside == os.getpid():
             self._gate.release()
 
-    def _commit(self) -> None:
+    def commit(self) -> None:
+        """Commit, and give the gate back."""
         try:
-            super()._commit()  # type: ignore[misc]
+            super().commit()
         finally:
             self.leave_gate()
 
-    def _rollback(self) -> None:
+    def rollback(self) -> None:
+        """Roll back, and give the gate back."""
         try:
-            super()._rollback()  # type: ignore[misc]
+            super().rollback()
         finally:
             self.leave_gate()
 
-    def _close(self) -> None:
+    def close(self) -> None:
+        """Close the connection, which ends its transaction, and give the gate back."""
+        self.validate_thread_sharing()
         try:
-            super()._close()  # type: ignore[misc]
+            super().close()
         finally:
             self._release()
 
     def __del__(self) -> None:
         # When a thread ends inside a transaction, its connection is deleted. Close it to roll back and free the gate.
         if self._inside == os.getpid():
-            self._close()
+            try:
+                self.connection.close()
+            finally:
+                self._release()
 
 
 def _file(database: Any) -> str:

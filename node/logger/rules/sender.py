@@ -16,11 +16,12 @@ import uuid
 from collections import deque
 from typing import Any, Final
 
+import httpx
+
 from capabilities.rules.numbers import NUMBERS
 from node.logger.rules.lines import Writer, document, process_name
 from node.logger.rules.responses import TOO_LARGE, Outcome, outcome
 from node.logger.rules.settings import LoggerConfig
-from node.sync_http import httpx
 
 logger = logging.getLogger(__name__)
 OWN: Final = ("httpx", "httpcore", __name__)

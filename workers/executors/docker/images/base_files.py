@@ -151,7 +151,9 @@ def machine_layer() -> Layer | None:
     tools = {name: Path(found).resolve() for name in TOOLS if (found := shutil.which(name))}
     if "sh" not in tools:
         return None
-    python = Path(getattr(sys, "_base_executable", sys.executable)).resolve()
+    # A virtual environment may have a copy of the interpreter, which would not find its standard library.
+    installed = Path(sys.base_prefix, "bin", f"python{sysconfig.get_python_version()}")
+    python = (installed if installed.exists() else Path(sys.executable)).resolve()
     standard = Path(sysconfig.get_path("stdlib", vars={"installed_base": sys.base_prefix})).resolve()
     layer = Layer()
     for name, program in tools.items():

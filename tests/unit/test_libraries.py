@@ -1,0 +1,51 @@
+"""No class of the site uses the private names of a library's class. Ruff allows them all after `self.`."""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import re
+from contextlib import suppress
+from functools import cache
+from importlib import import_module
+
+import pytest
+
+from capabilities.rules.product import ROOT
+from dmsweb.launch.bytecode import ROOMS
+
+PRIVATE = re.compile(r"(?:self\.|super\(\)\.|def )(_[a-z]\w*)")
+# Django's manual has these.
+DOCUMENTED = {"_db", "_meta", "_state"}
+# docs/development.md has the reason for each.
+EXCEPTIONS = {
+    "workers/p2p/loop/broadcasts/reader.py",
+    "workers/p2p/loop/connections/hole_punching.py",
+    "workers/p2p/loop/connections/peer_limits.py",
+    "workers/p2p/loop/dht.py",
+}
+
+
+@cache
+def private_names(base: type) -> set[str]:
+    found = set(vars(base))
+    with suppress(OSError, TypeError):  # written in C
+        found |= set(PRIVATE.findall(inspect.getsource(base)))
+    return found - DOCUMENTED
+
+
+def of_libraries(subclass: type) -> set[str]:
+    bases = (base for base in subclass.__mro__ if base.__module__.partition(".")[0] not in ROOMS)
+    return {name for base in bases for name in private_names(base)}
+
+
+def test_only_the_listed_files_use_private_names_of_a_base_class() -> None:
+    pytest.importorskip("libp2p")
+    found = {}
+    for path in (path.relative_to(ROOT) for room in ROOMS for path in (ROOT / room).rglob("*.py")):
+        for node in ast.parse((ROOT / path).read_text(encoding="utf-8")).body:
+            if isinstance(node, ast.ClassDef) and node.bases and (used := PRIVATE.findall(ast.unparse(node))):
+                module = import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+                if shared := of_libraries(getattr(module, node.name)).intersection(used):
+                    found[str(path)] = shared
+    assert found.keys() == EXCEPTIONS, found
