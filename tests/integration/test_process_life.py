@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from node.workers.stopping import STOPPING, Interrupted
 from tests.integration.process_site import MIB, Bench, process_bench
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -158,6 +159,19 @@ def test_stop_kills_after_the_grace(bench: Bench) -> None:
     wait_for(lambda: "up" in bench.log(name), what="the trap")
     ended = bench.executor.stop(name, 0.3)
     assert (ended.state, ended.cause, ended.exit_code) == (State.EXITED, Cause.STOPPED, 137)
+
+
+def test_a_worker_that_stops_does_not_wait_for_the_grace(bench: Bench) -> None:
+    name = bench.start("sh", "-c", "trap '' TERM; echo up; while :; do sleep 0.05; done").execution_id
+    wait_for(lambda: "up" in bench.log(name), what="the trap")
+    threading.Timer(0.1, STOPPING.set).start()
+    try:
+        with pytest.raises(Interrupted):
+            bench.executor.stop(name, 60)
+    finally:
+        STOPPING.clear()
+    assert bench.executor.inspect(name).state is State.RUNNING
+    assert bench.executor.stop(name, 0).cause is Cause.STOPPED
 
 
 def test_what_does_not_exist_is_harmless(bench: Bench) -> None:

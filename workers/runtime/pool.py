@@ -139,7 +139,11 @@ class Pool:
         held = self._held[call.part]
         others = len(self._running) - held.of(())
         size = self.size if call.part.urgent else self.size - SPARE_THREADS
-        limit = min(call.part.limit, part(size, others))
+        room = part(size, others)
+        if call.holder and not call.part.urgent:
+            # Two holders cannot share one thread: the hanging pull of one would stop the starts of all.
+            room = max(room, min(2, size - others))
+        limit = min(call.part.limit, room)
         # Even the smallest pool runs one call at a time.
         return not self._running or (call.key not in self._running and held.has_room(call.holder, limit))
 

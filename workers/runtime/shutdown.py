@@ -11,7 +11,6 @@ import os
 import signal
 import sys
 import threading
-from types import FrameType
 from typing import Any
 
 import billiard
@@ -62,16 +61,9 @@ class Leaving(bootsteps.StartStopStep):
 
 
 @worker_ready.connect
-def notice_quit(**_: Any) -> None:
-    """Let the tasks leave at SIGQUIT, too. Celery's handler waits for them before it sends `worker_shutting_down`."""
-    celerys = signal.getsignal(signal.SIGQUIT)
-
-    def handle(number: int, frame: FrameType | None) -> None:
-        stop_soon()
-        if callable(celerys):
-            celerys(number, frame)
-
-    signal.signal(signal.SIGQUIT, handle)
+def quit_gently(**_: Any) -> None:
+    """Stop at SIGQUIT as at SIGTERM. Celery would try to kill the running tasks, which its pool of threads cannot."""
+    signal.signal(signal.SIGQUIT, signal.getsignal(signal.SIGTERM))
 
 
 def _end_now() -> None:

@@ -116,6 +116,15 @@ def test_a_stop_finds_a_thread_whatever_else_hangs(size: int) -> None:
     assert threads.enter(call(URGENT, "stop"))
 
 
+@pytest.mark.parametrize("size", [4, 5, 8, 160])
+def test_a_second_holder_finds_a_thread_in_a_small_pool_too(size: int) -> None:
+    threads = Pool(size)
+    for number in range(200):
+        threads.enter(call(OTHER, number, "a"))
+    assert threads.enter(call(OTHER, "second", "b"))
+    assert threads.enter(call(URGENT, "stop", "a"))
+
+
 CALLS = st.builds(
     call, st.sampled_from([SLOW, URGENT, OTHER]), st.integers(0, 30), st.sampled_from(["", "a", "b"])
 )

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,8 @@ from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Share
+from deployments.bids.services.rounds import rounds_uncollected
+from deployments.models import BidRequest, Share
 from deployments.remote.services.shares import shares_due
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
@@ -102,6 +104,24 @@ def test_a_message_to_a_silent_site_waits_without_an_attempt() -> None:
         with pytest.raises(Interrupted):
             outgoing.deliver(peer)
     assert (Outgoing.objects.get().attempts, outgoing.due(timezone.now())) == (0, [peer])
+
+
+@pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+def test_a_bidding_round_stays_open_and_blames_no_site() -> None:
+    node = world.make_node()
+    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
+    with silent_server() as address:
+        request = BidRequest.objects.create(
+            deployment=deployment,
+            ensemble_id=deployment.pk,
+            round=1,
+            request={"Request": [{"V1": {"NodeID": "here"}}]},
+            asked=[site_at(address).did],
+        )
+        sites.collect(request.pk)
+    request.refresh_from_db()
+    soon = request.created_at + timedelta(seconds=NUMBERS.sites_sweep_s)
+    assert (list(rounds_uncollected(soon)), request.unanswered) == ([request.pk], {})
 
 
 @pytest.mark.parametrize("length", [b"Content-Length: 8\r\n", b""])

@@ -1,0 +1,276 @@
+"""The stock worker in the middle of long work: it stops within seconds, and hanging pulls delay nothing else."""
+
+from __future__ import annotations
+
+import copy
+import json
+import secrets
+import signal
+import sqlite3
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from docker import DockerClient
+from docker.errors import APIError
+
+from capabilities.rules.numbers import NUMBERS
+from tests.e2e import working
+from tests.integration.docker_registry import relay
+from tests.support.hanging_registry import HangingRegistry, hanging_registry
+from tests.support.migrated import tables_give
+from tests.support.services import wait_for
+from tests.support.stock import Stock, ending
+from workers.executors.docker.images.access import OWNER
+from workers.executors.docker.images.steps import label_of
+
+pytestmark = pytest.mark.timeout(900)
+ENGINE = Path("/var/run/docker.sock")
+PROMISED_S = 10
+WAIT_S = 120
+BACKSTOP = "the worker ends now"
+UNTIL_TOLD = "until test -e /tmp/go; do sleep 0.2; done"
+HOSTS = "SELECT 1 FROM node_networkhost WHERE holder != ''"
+RESULT_BYTES = 64 << 20
+Worker = subprocess.Popen[bytes]
+
+
+@pytest.fixture(scope="module")
+def stock(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Stock]:
+    """An onboarded site without a worker. No test outlasts a lease, so only a claim that was freed is taken again."""
+    settings = {"DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_STEP_LEASE_S": "3600", "DMS_PERIODIC_NOTED_S": "1"}
+    with ending(Stock(tmp_path_factory.mktemp("busy") / "home", settings)) as made:
+        tables_give(made.home)
+        made.manage("migrate")
+        made.superuser()
+        made.says(made.start("uvicorn dmsweb.asgi:application --port 0"), "Uvicorn running")
+        working.onboard_when_free(made.site)
+        yield made
+        for (did,) in sql(made, "SELECT did FROM capabilities_identity"):
+            for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(did)}"}):
+                with suppress(APIError):
+                    image.remove(force=True)
+
+
+@pytest.fixture(autouse=True)
+def clean(stock: Stock) -> Iterator[None]:
+    yield
+    working.leave_nothing(stock.site)
+    for worker in stock.started[1:]:
+        worker.terminate()
+        worker.wait(WAIT_S)
+
+
+@pytest.fixture
+def registry(docker_client: DockerClient) -> Iterator[HangingRegistry]:
+    with hanging_registry(docker_client) as made:
+        yield made
+
+
+def start(stock: Stock, options: str = "", *, engine: str = "") -> Worker:
+    """Start a worker with beat. One that reaches the engine through a relay also hosts libp2p."""
+    through = (
+        f"env DOCKER_HOST=tcp://{engine} DMS_P2P=on DMS_P2P_LISTEN=/ip4/127.0.0.1/tcp/0 " if engine else ""
+    )
+    worker = stock.start(f"{through}celery -A dmsweb worker --beat -l info {options}")
+    stock.says(worker, " ready.")
+    wait_for(
+        lambda: sql(stock, "SELECT 1 FROM node_node WHERE executors LIKE '%docker%'"), what="the executors"
+    )
+    return worker
+
+
+def stop(worker: Worker, number: signal.Signals = signal.SIGTERM) -> None:
+    """Send the signal, and expect the worker and its beat to be gone in the promised time."""
+    beat = [one for one in psutil.Process(worker.pid).children() if "celery" in " ".join(one.cmdline())]
+    until = time.monotonic() + PROMISED_S
+    worker.send_signal(number)
+    worker.wait(PROMISED_S)
+
+    def gone(process: psutil.Process) -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return process.status() == psutil.STATUS_ZOMBIE
+        return True
+
+    assert beat
+    wait_for(lambda: all(map(gone, beat)), timeout_s=until - time.monotonic(), what="the end of beat")
+
+
+def sql(stock: Stock, query: str, *values: str) -> list[Any]:
+    with closing(sqlite3.connect(f"file:{stock.home}/db/dms.sqlite3?mode=ro", uri=True)) as database:
+        return database.execute(query, values).fetchall()
+
+
+def rows(stock: Stock, deployment: str, columns: str) -> list[Any]:
+    return sql(stock, f"SELECT {columns} FROM deployments_allocation WHERE deployment_id = ?", deployment)  # noqa: S608
+
+
+def shows(stock: Stock, deployment: str, progress: str) -> None:
+    def look() -> bool:
+        return any(progress in text for (text,) in rows(stock, deployment, "progress"))
+
+    wait_for(look, timeout_s=WAIT_S, every_s=0.2, what=progress)
+
+
+def copying(stock: Stock) -> str:
+    """Deploy a task, and wait until its results are being copied."""
+    command = f"head -c {RESULT_BYTES} /dev/zero > /tmp/out"
+    key = working.deploy(
+        stock.site, working.ensemble(command, kind="task", disk="256MiB", results=["/tmp/out"])
+    )
+    shows(stock, key, "storing its results")
+    return key
+
+
+def results(stock: Stock, deployment: str) -> dict[str, int]:
+    """Return the size of each file of results, whole or not."""
+    found = (stock.home / "work" / "deployments" / deployment).rglob("*results*")
+    return {path.name: path.stat().st_size for path in found}
+
+
+def completed_with_results(stock: Stock, deployment: str) -> None:
+    working.reached(stock.site, deployment, "Completed")
+    ((name, size),) = results(stock, deployment).items()
+    assert name == "results.tar" and size > RESULT_BYTES
+    assert rows(stock, deployment, "status, attempt") == [("completed", 1)]
+
+
+def test_at_sigterm_all_long_work_stays_due_and_the_next_worker_completes_it(
+    stock: Stock, registry: HangingRegistry, docker_client: DockerClient, tmp_path: Path
+) -> None:
+    site, mark = stock.site, secrets.token_hex(8)
+    (tmp_path / "Dockerfile").write_text(f"FROM {working.IMAGE}\nRUN {UNTIL_TOLD} # {mark}\n")
+    built = working.ensemble("true", kind="task", image="mine:1")
+    built["allocations"]["one"]["execution"]["build"] = "."
+    (tmp_path / "built.yaml").write_text(json.dumps(built))
+    slow = working.ensemble(f"trap 'echo asked' TERM; {UNTIL_TOLD}")
+    slow["allocations"]["one"]["execution"]["stop_grace_period"] = "10m"
+
+    def builders() -> list[Any]:
+        running = docker_client.api.containers()
+        return [docker_client.containers.get(one["Id"]) for one in running if mark in one["Command"]]
+
+    with relay(ENGINE, bytes_per_s=1 << 19) as narrow:
+        first = start(stock, engine=narrow.host)
+        stopping = working.deploy(site, slow)
+        working.reached(site, stopping, "Running")
+        (service,) = map(docker_client.containers.get, working.containers(stopping))
+        working.call(site, "shutdown", ID=stopping)
+        pulling = working.deploy(site, working.ensemble("true", kind="task", image=registry.image))
+        building = site.json("deploy", "-f", str(tmp_path / "built.yaml"))["id"]
+        assert registry.hangs.wait(WAIT_S)
+        wait_for(
+            lambda: b"asked" in service.logs() and builders(), timeout_s=WAIT_S, what="the stop and the build"
+        )
+        storing = copying(stock)
+        wait_for(lambda: sql(stock, HOSTS), timeout_s=WAIT_S, what="the libp2p host")
+        stop(first)
+    assert not sql(stock, HOSTS)
+    assert first.returncode == 0 and BACKSTOP not in stock.output(first)
+    assert "Traceback" not in stock.output(first)
+    for key, status in {
+        pulling: "pending",
+        building: "pending",
+        storing: "running",
+        stopping: "running",
+    }.items():
+        assert rows(stock, key, "status, attempt, reason, lease_until") == [(status, 1, "", None)]
+    assert "results.tar" not in results(stock, storing) and not builders()
+    service.reload()
+    assert service.status == "running"
+
+    registry.answers.set()
+    start(stock)
+    for container in (service, *wait_for(builders, timeout_s=WAIT_S, what="the build again")):
+        container.exec_run(["touch", "/tmp/go"])
+    completed_with_results(stock, storing)
+    for key, status in {pulling: "completed", building: "completed", stopping: "terminated"}.items():
+        working.reached(site, key, "Completed")
+        assert rows(stock, key, "status, attempt, exit_code") == [(status, 1, 0)]
+
+
+def test_a_worker_ends_without_a_copy_that_hangs_and_the_one_beside_it_takes_over(stock: Stock) -> None:
+    with relay(ENGINE, most_bytes=RESULT_BYTES // 2) as stalling:
+        first = start(stock, engine=stalling.host)
+        start(stock, "-n second@%h")
+        storing = copying(stock)
+        assert stalling.stalled.wait(WAIT_S)
+        stop(first)
+    assert BACKSTOP in stock.output(first)
+    completed_with_results(stock, storing)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("how", ["SIGINT", "SIGQUIT", "control"])
+def test_the_other_ways_to_stop_a_worker_end_a_pull_too(
+    stock: Stock, registry: HangingRegistry, how: str
+) -> None:
+    first = start(stock)
+    pulling = working.deploy(stock.site, working.ensemble("true", kind="task", image=registry.image))
+    assert registry.hangs.wait(WAIT_S)
+    if how == "control":
+        stock.start("celery -A dmsweb control shutdown")
+        first.wait(WAIT_S)
+    else:
+        stop(first, signal.Signals[how])
+    assert BACKSTOP not in stock.output(first) and "Traceback" not in stock.output(first)
+    assert rows(stock, pulling, "status, attempt, lease_until") == [("pending", 1, None)]
+    registry.answers.set()
+    start(stock)
+    working.reached(stock.site, pulling, "Completed")
+
+
+def crowd(image: str, count: int) -> dict[str, Any]:
+    one = working.ensemble("true", kind="task", image=image)["allocations"]["one"]
+    one["resources"]["cpu"]["cores"], one["resources"]["ram"]["size"] = 0.01, "32MiB"
+    many = {f"task{number}": copy.deepcopy(one) for number in range(count)}
+    return {"allocations": many, "nodes": {"here": {"allocations": list(many)}}}
+
+
+@pytest.mark.parametrize(
+    ("options", "pulls", "at_once"),
+    [("-c 4", 4, 1), pytest.param("", 50, NUMBERS.starts_at_once // 2, marks=pytest.mark.long)],
+)
+def test_hanging_pulls_delay_no_stop_no_lease_and_no_other_person(
+    stock: Stock, registry: HangingRegistry, tmp_path: Path, options: str, pulls: int, at_once: int
+) -> None:
+    site, other = stock.site, f"kim{pulls}"
+    start(stock, options)
+    service = working.deploy(site, working.ensemble("sleep 600"))
+    working.reached(site, service, "Running")
+    unwanted = working.deploy(site, crowd(registry.image, 1))
+    assert registry.hangs.wait(WAIT_S)
+    waiting = working.deploy(site, crowd(registry.image, pulls))
+
+    def pulling() -> int:
+        return len(sql(stock, "SELECT 1 FROM deployments_allocation WHERE progress LIKE 'image%'"))
+
+    def goes_on(query: str) -> None:
+        before = sql(stock, query)
+        wait_for(lambda: sql(stock, query) > before, timeout_s=WAIT_S, every_s=0.2, what=query)
+
+    wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="a full part of the pool")
+    working.shut_down(site, service)
+    site.cli("cancel", unwanted, "--wait")
+    assert rows(stock, unwanted, "status") == [("terminated",)]
+    wait_for(lambda: pulling() == at_once, timeout_s=WAIT_S, every_s=0.2, what="the next pull in its place")
+    goes_on("SELECT last_run_at FROM node_periodictask WHERE name = 'sweep'")
+    goes_on("SELECT min(lease_until) FROM deployments_allocation")
+
+    site.cli("user", "add", other)
+    (tmp_path / "small.yaml").write_text(json.dumps(working.ensemble("true", kind="task")))
+    login = ("--url", site.url, "--token", site.json("user", "token", other)["token"])
+    theirs = site.json("deploy", "-f", str(tmp_path / "small.yaml"), *login)["id"]
+    working.reached(site, theirs, "Completed")
+
+    assert pulling() == at_once
+    registry.answers.set()
+    done = [("completed", 1)] * pulls
+    wait_for(
+        lambda: rows(stock, waiting, "status, attempt") == done, timeout_s=600, every_s=1, what="all tasks"
+    )
