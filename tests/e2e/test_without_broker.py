@@ -14,9 +14,9 @@ from tests.e2e.working import (
     column,
     deploy,
     ensemble,
+    leave_nothing,
     onboard_when_free,
     reached,
-    shut_down,
     still,
 )
 from tests.support.require import require
@@ -56,7 +56,7 @@ def job(sites: tuple[Site, Site]) -> Iterator[str]:
     key = deploy(asking, tree)
     reached(asking, key, "Running")
     yield key
-    shut_down(asking, key)
+    leave_nothing(asking)
 
 
 def containers(engine: DockerClient, job: str) -> list[str]:

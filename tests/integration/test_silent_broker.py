@@ -1,0 +1,36 @@
+"""Wake-ups and a real Redis that accepts connections but does not answer."""
+
+from __future__ import annotations
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+from celery import Celery
+from redis import Redis
+
+from dmsweb.celery import app as sites_app
+from node import wake
+from tests.support.services import redis_server
+
+
+def test_a_silent_broker_holds_up_one_caller_and_not_the_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with redis_server(tmp_path) as url, Redis.from_url(url) as client, Celery(set_as_current=False) as app:
+        app.conf.broker_url = url.replace("unix://", "redis+socket://")
+        app.conf.broker_transport_options = sites_app.conf.broker_transport_options
+        monkeypatch.setattr(wake, "current_app", app)
+        monkeypatch.setattr(wake, "_silent_until", 0.0)
+        pid = client.info()["process_id"]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            wake.send("task", queue="first")
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        wake.send("task", queue="next")
+        assert client.llen("next") == 0
+        monkeypatch.setattr(wake, "_silent_until", 0.0)
+        wake.send("task", queue="later")
+        assert client.llen("later") == 1
