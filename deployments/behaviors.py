@@ -432,7 +432,9 @@ class DeploymentTeamRequest(Message):
     """A deployment and the team to share it with; an empty team ends the sharing."""
 
     id: str = Field(alias="ID")
-    team: str = Field("", alias="Team", max_length=130, description="ORGANISATION/TEAM, or empty.")
+    team: str | None = Field(
+        "", alias="Team", max_length=130, description="ORGANISATION/TEAM, empty or null."
+    )
 
 
 class DeploymentTeamResponse(Message):

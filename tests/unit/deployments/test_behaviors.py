@@ -93,7 +93,7 @@ def test_the_list_is_filtered_sorted_and_paged(site: Site) -> None:
     assert site.ask(site.alice, "list", Metadata={"team": "y"})["Total"] == 0
     assert site.ask(site.alice, "list", Metadata={"team__regex": ".*"})["Total"] == 0
     assert site.ask(site.alice, "list", CreatedAfter="2999-01-01T00:00:00Z")["Total"] == 0
-    for bad in ({"SortBy": "owner"}, {"Status": ["Generating"]}, {"CreatedAfter": "yesterday"}):
+    for bad in ({"SortBy": "owner"}, {"Status": ["Sleeping"]}, {"CreatedAfter": "yesterday"}):
         with pytest.raises(Refusal) as refused:
             site.ask(site.alice, "list", **bad)
         assert refused.value.code == "invalid_request"

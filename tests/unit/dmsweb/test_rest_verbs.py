@@ -184,6 +184,15 @@ def test_a_person_is_created_and_each_changed_member_has_its_behavior(people: Pe
     assert alice("post", "people/dora.d/enable/").json()["active"] is True
 
 
+def test_a_patch_sets_the_team_of_a_deployment_and_null_removes_it(people: People) -> None:
+    alice, address = Api(people.alice), f"deployments/{people.deploy('alice').pk}/"
+    alice("post", "dms/organisation/new", Name="lab")
+    alice("post", "dms/team/new", Name="lab/team")
+    alice("post", "dms/team/member", Team="lab/team", User="alice", Role="deployer")
+    assert alice("patch", address, team="lab/team").json()["team"] == "lab/team"
+    assert alice("patch", address, team=None).json()["team"] is None
+
+
 def test_a_patch_without_members_invokes_nothing(people: People) -> None:
     address, bob = f"deployments/{people.deploy().pk}/", Api(people.bob)
     before = AuditEntry.objects.count()
