@@ -4,6 +4,7 @@
 import os
 import sys
 import tempfile
+from importlib import import_module
 
 if __name__ == "__main__":
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -13,6 +14,7 @@ if __name__ == "__main__":
         sys.exit(
             "Django is not installed: activate the virtual environment, and pip install -r requirements.txt"
         )
+    import_module("dmsweb")  # an installed package adds its other rooms to the path
     from capabilities.rules.refusal import Refusal
 
     if sys.argv[1:2] == ["test"]:

@@ -47,22 +47,31 @@ def requirements(file: Path) -> list[str]:
     return [line for line in lines if line]
 
 
+def locked(file: Path) -> list[str]:
+    """Return the exact versions of a lock file, without their hashes."""
+    return [line.rstrip("\\ ") for line in requirements(file) if not line.startswith("--hash")]
+
+
 class Dependencies(MetadataHookInterface):
-    """Takes the dependencies from requirements.in, and those of the extra `p2p` from requirements-p2p.in."""
+    """Takes the dependencies from requirements.in, and the extras from the other lists and the lock files."""
 
     def update(self, metadata: dict[str, Any]) -> None:
         """Complete the metadata of the package."""
         root = Path(self.root)
         metadata["dependencies"] = requirements(root / "requirements.in")
-        metadata["optional-dependencies"] = {"p2p": requirements(root / "requirements-p2p.in")}
+        metadata["optional-dependencies"] = {
+            "p2p": requirements(root / "requirements-p2p.in"),
+            "locked": locked(root / "requirements.txt"),
+            "locked-p2p": [*locked(root / "requirements.txt"), *locked(root / "requirements-p2p.txt")],
+        }
 
 
 class StaticFiles(BuildHookInterface[Any]):
     """Makes the static files, so that the installed package needs neither npm nor a network."""
 
     def dependencies(self) -> list[str]:
-        """Return what the build needs: Django collects the files of all installed applications."""
-        return [*requirements(Path(self.root, "requirements.in")), NPM]
+        """Return what the build needs: Django collects the files of all applications, in their tested versions."""
+        return [*locked(Path(self.root, "requirements.txt")), NPM]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Make the files and add them to the package."""

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.require import ROOT, require
-from tests.support.wheel import wheel_build
+from tests.support.wheel import listed_versions, locked_versions, wheel_build
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
@@ -92,10 +92,12 @@ def _demo(bare: Bare, user: str, home: str) -> None:
     assert (answer["status"], answer["log"]) == ("Completed", "hello from hello\n")
 
 
-def test_root_installs_the_wheel(bare: Bare) -> None:
+def test_root_installs_the_wheel_with_the_tested_versions(bare: Bare) -> None:
     wheel = wheel_build(bare.root / "srv")
     home = "/root/Zoë B"
-    bare.run("root", home, "pipx", "install", f"/srv/{wheel.name}", online=True)
+    bare.run("root", home, "pipx", "install", f"dmsweb[locked] @ file:///srv/{wheel.name}", online=True)
+    versions = listed_versions(bare.run("root", home, "pipx", "runpip", "dmsweb", "list", "--format", "json"))
+    assert locked_versions("requirements.txt").items() <= versions.items()
     _demo(bare, "root", home)
 
 

@@ -9,12 +9,16 @@ import sys
 import sysconfig
 from collections.abc import Iterator
 from dataclasses import dataclass
+from importlib import metadata
 from pathlib import Path
 
+import httpx
 import pytest
+from packaging.requirements import Requirement
 
 from tests.support.require import require
-from tests.support.wheel import wheel_build
+from tests.support.services import free_port, wait_for
+from tests.support.wheel import locked_versions, wheel_build
 
 MEGABYTE = 1_000_000
 LARGEST = 15 * MEGABYTE
@@ -38,10 +42,14 @@ class Environment:
         command = [sys.executable, "-m", "pip", "--python", str(self.folder / "venv"), *arguments]
         subprocess.run(command, check=True, capture_output=True, text=True)
 
+    def variables(self, home: str) -> dict[str, str]:
+        """Return the environment of a person's shell, with a home of this name."""
+        kept = {name: value for name, value in os.environ.items() if not name.startswith(("DMS_", "PYTHON"))}
+        return {**kept, "DMS_HOME": str(self.folder / home), "DMS_P2P": "off"}
+
     def dms(self, *arguments: str, timeout_s: float = 300) -> subprocess.CompletedProcess[str]:
         """Run the installed command in an empty folder, with a locale that knows only ASCII."""
-        kept = {name: value for name, value in os.environ.items() if not name.startswith(("DMS_", "PYTHON"))}
-        environment = {**kept, "DMS_HOME": str(self.folder / "home ë"), "DMS_P2P": "off", "LC_ALL": "C"}
+        environment = {**self.variables("home ë"), "LC_ALL": "C"}
         (self.folder / "empty").mkdir(exist_ok=True)
         return subprocess.run(
             [self.folder / "venv" / "bin" / "dms", *arguments],
@@ -95,6 +103,41 @@ def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:
     assert "run dms test there" not in installed.dms("test").stderr
     assert "./dms" not in installed.dms("key", "did", "nobody").stderr
     assert "neither tests nor benchmarks" in installed.dms("test").stderr
+
+
+@pytest.mark.long
+def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_path: Path) -> None:
+    python = [installed.folder / "venv" / "bin" / "python", "-m"]
+    variables = installed.variables("stock") | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}
+    place = {"cwd": tmp_path, "env": variables}
+    subprocess.run([*python, "django", "migrate"], check=True, **place)
+    port = free_port()
+    commands = (["django", "runserver", str(port)], ["celery", "-A", "dmsweb", "worker", "--beat"])
+    processes = [subprocess.Popen([*python, *command], **place) for command in commands]
+    try:
+        ping = [*python, "celery", "-A", "dmsweb", "inspect", "ping"]
+        wait_for(lambda: subprocess.run(ping, **place).returncode == 0, what="the worker")
+        with httpx.Client(transport=httpx.HTTPTransport(retries=7), trust_env=False, timeout=60) as client:
+            assert "/static/" in client.get(f"http://127.0.0.1:{port}/login/").raise_for_status().text
+    finally:
+        subprocess.run([*python, "dmsweb", "down"], **place)
+        for process in processes:
+            process.terminate()
+            process.wait(30)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("extra", "locks"),
+    [("locked", ["requirements.txt"]), ("locked-p2p", ["requirements.txt", "requirements-p2p.txt"])],
+)
+def test_an_extra_pins_every_package_of_its_lock_files(
+    installed: Environment, extra: str, locks: list[str]
+) -> None:
+    (package,) = metadata.distributions(name="dmsweb", path=[str(installed.packages)])
+    wanted = [Requirement(line) for line in package.requires or () if "extra ==" in line]
+    pinned = {one.name: str(one.specifier) for one in wanted if one.marker.evaluate({"extra": extra})}
+    assert pinned == {name: f"=={version}" for name, version in locked_versions(*locks).items()}
 
 
 def test_it_is_removed_whole(installed: Environment) -> None:
