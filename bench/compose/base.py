@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 TAG = "dms-bench/debian:2"
@@ -26,11 +27,11 @@ ln -sf /usr/bin/tini /bin/tini 2> /dev/null || true
 """
 
 
-def build() -> str:
+def build(tag: str = TAG, packages: Sequence[str] = PACKAGES, settings: str = SETTINGS) -> str:
     """Make the image unless it is there; return its tag. This needs root and takes some minutes."""
-    known = subprocess.run(["docker", "image", "inspect", TAG], capture_output=True, check=False)
+    known = subprocess.run(["docker", "image", "inspect", tag], capture_output=True, check=False)
     if known.returncode == 0:
-        return TAG
+        return tag
     with tempfile.TemporaryDirectory(prefix="dms-bench-debian-") as folder:
         root = Path(folder, "root")
         # What debootstrap mounts below the new root must be gone before the folder is deleted.
@@ -40,11 +41,11 @@ def build() -> str:
         (root / "usr/sbin/policy-rc.d").write_text("#!/bin/sh\nexit 101\n")
         (root / "usr/sbin/policy-rc.d").chmod(0o755)
         (root / "etc/resolv.conf").write_bytes(Path("/etc/resolv.conf").read_bytes())
-        install = f"apt-get install -y --no-install-recommends {' '.join(PACKAGES)}"
-        script = f"export DEBIAN_FRONTEND=noninteractive\n{install}\n{SETTINGS}"
+        install = f"apt-get install -y --no-install-recommends {' '.join(packages)}"
+        script = f"export DEBIAN_FRONTEND=noninteractive\n{install}\n{settings}"
         subprocess.run(["chroot", str(root), "sh", "-ec", script], check=True)
         packed = subprocess.Popen(["tar", "-C", str(root), "-c", "."], stdout=subprocess.PIPE)
-        subprocess.run(["docker", "import", "-", TAG], stdin=packed.stdout, check=True)
+        subprocess.run(["docker", "import", "-", tag], stdin=packed.stdout, check=True)
         if packed.wait():
             raise RuntimeError("tar could not read the new Debian")
-    return TAG
+    return tag

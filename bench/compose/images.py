@@ -45,9 +45,9 @@ def facts(image: str, ports: set[int]) -> dict[str, Any]:
     return {"name": plain, "entrypoint": ["/entrypoint.sh"], "expose": sorted(ports) or [80]}
 
 
-def build(client: DockerClient, base: str, image: str, ports: set[int]) -> str:
-    """Build the image under its name; return what it is."""
-    known, tag = facts(image, ports), image.partition("@")[0]
+def build(client: DockerClient, base: str, image: str, ports: set[int], tag: str = "") -> str:
+    """Build the image under its name, or under `tag`; return what it is."""
+    known, tag = facts(image, ports), tag or image.partition("@")[0]
     context = _context(base, known)
     digest = hashlib.sha256(context).hexdigest()
     made = f"real {known['real']}" if "real" in known else "stand-in"

@@ -199,6 +199,7 @@ CHECKS: dict[str, Callable[[], str]] = {
     "nginx": _program("nginx", package="nginx"),
     "caddy": _program("caddy", package="caddy"),
     "debootstrap": _program("debootstrap", package="debootstrap"),
+    "compose": _program("docker-compose", package="docker-compose"),
     "busybox": _program("busybox", package="busybox-static"),
     "ip": _program("ip", package="iproute2"),
     "qemu": _program("qemu-system-x86_64", package="qemu-system-x86 qemu-utils"),

@@ -20,6 +20,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.rules.host_paths import reaches_engine
 from node.allowance.rules import HOST_PATHS, Way, covers, for_path
@@ -29,6 +31,8 @@ from workers.executors.base import Cause, ExecutorError, Mount
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 SOCKET = "docker_socket"
+# The Dockerfile sets this variable.
+IN_CONTAINER = "DMS_IN_CONTAINER"
 
 
 def owner_folder(home: Path, owner_did: str) -> Path:
@@ -237,6 +241,13 @@ def _source(
     if resolved == home or home.is_relative_to(resolved) or resolved.is_relative_to(home):
         detail = f"volume source {source!r} contains the node's own files ({home}), which no allowance covers"
         raise ExecutorError(Cause.CONFINEMENT, detail)
+    if os.environ.get(IN_CONTAINER) and _is_in_image(resolved):
+        # The engine would mount the machine's path of this name, whose links nobody has checked.
+        detail = (
+            f"volume source {source!r} is outside the folders that this node's containers can see; "
+            "its operator must mount it into the worker at the same path"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
     if create and not read_only:
         # A person who may write to this path may also make it.
         with suppress(OSError):
@@ -244,6 +255,12 @@ def _source(
     if not resolved.exists():
         raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this node")
     return resolved
+
+
+def _is_in_image(path: Path) -> bool:
+    """Say whether a path belongs to the container of this process, because nothing is mounted at it or above it."""
+    mounted = {one.mountpoint for one in psutil.disk_partitions(all=True)} - {"/"}
+    return not any(path.is_relative_to(one) for one in mounted)
 
 
 def is_reserved(path: str) -> bool:

@@ -42,6 +42,8 @@ WANTED = {
     "ssh": ("openssh-client",),
     # Long tests make a Debian of their own with it.
     "debootstrap": ("debootstrap",),
+    # A long test starts deploy/compose.yaml with it.
+    "docker-compose": ("docker-compose",),
     # One package of the libp2p network is compiled.
     "gcc": ("gcc", "libc6-dev"),
     "/usr/include/*/gmp.h": ("libgmp-dev",),

@@ -6,9 +6,11 @@ import socket
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import psutil
 import pytest
 
 from workers.executors.base import ExecutorError
+from workers.executors.docker import causes
 from workers.executors.docker.causes import asked_to_end, between, engine_began
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
@@ -56,3 +58,15 @@ def test_an_engine_that_takes_no_connections_any_more_is_asked_later(tmp_path: P
     with pytest.raises(ExecutorError, match="takes no connections") as fault:
         engine_began(f"unix://{path}")
     assert fault.value.transient
+
+
+def test_behind_a_service_manager_the_first_pid_file_that_exists_names_the_engine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "machine.pid").write_text("1")
+    monkeypatch.setattr(causes, "PID_FILES", (tmp_path / "container.pid", tmp_path / "machine.pid"))
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "s"))
+        listener.listen()
+        began = engine_began(f"unix://{tmp_path}/s")
+    assert began and began.timestamp() == pytest.approx(psutil.Process(1).create_time(), abs=0.01)

@@ -107,6 +107,16 @@ def test_host_paths_need_the_node_owners_allowance(tmp_path: Path) -> None:
     assert made(home, allowed, src=str(shared / "new" / "one"), create=True).is_dir()
 
 
+def test_a_node_in_a_container_refuses_paths_of_its_own_image(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    allowed = ("host_paths",)
+    assert made(tmp_path, allowed, src="/etc") == Path("/etc")
+    monkeypatch.setenv("DMS_IN_CONTAINER", "1")
+    assert refused(tmp_path, allowed, src="/etc") is Cause.CONFINEMENT
+    assert made(tmp_path, allowed, src="/dev/shm") == Path("/dev/shm")  # a mount point
+
+
 def test_destinations_and_kinds(tmp_path: Path) -> None:
     volume = {"type": "local", "name": "data", "src": "data"}
     (mount,) = mounts([volume], home=tmp_path, owner_did=OWNER, allowances=())

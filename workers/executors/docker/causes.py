@@ -67,7 +67,8 @@ CODES: Final = frozenset({128 + 9, 128 + 15})
 UNKNOWN_CODE: Final = 255
 OWN_ENDS: Final = frozenset({Cause.COMPLETED, Cause.EXIT_CODE})
 ENGINES: Final = frozenset({"dockerd", "podman"})
-PID_FILE: Final = Path("/var/run/docker.pid")
+# In a container, the machine's files are below the root of its first process.
+PID_FILES: Final = (Path("/var/run/docker.pid"), Path("/proc/1/root/run/docker.pid"))
 
 
 def with_engine(engine: Engine, found: Execution, kind: str) -> tuple[Cause, str] | None:
@@ -137,7 +138,8 @@ def engine_began(address: str) -> datetime | None:
         process = psutil.Process(pid)
         if process.name() not in ENGINES:
             # With socket activation the service manager listens, and the engine's pid file names the engine.
-            process = psutil.Process(int(PID_FILE.read_text()))
+            file = next((one for one in PID_FILES if one.exists()), PID_FILES[0])
+            process = psutil.Process(int(file.read_text()))
         return datetime.fromtimestamp(process.create_time(), UTC)
     except (psutil.Error, OSError, ValueError):
         return None

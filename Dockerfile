@@ -1,0 +1,42 @@
+# The image of deploy/compose.yaml; docs/in-containers.md is its manual.
+# BASE is a Debian with Python 3.11 to 3.13, its module venv and its headers.
+ARG BASE=python:3.11-slim-bookworm
+
+# The locked packages. One package of the libp2p network is compiled.
+FROM ${BASE} AS packages
+ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PATH=/opt/dmsweb/bin:$PATH
+RUN apt-get update \
+ && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends gcc libc6-dev libgmp-dev \
+ && python3 -m venv /opt/dmsweb
+WORKDIR /source
+COPY requirements.txt requirements-p2p.txt ./
+RUN pip install --require-hashes --no-deps -r requirements.txt \
+ && pip install --require-hashes --no-deps -r requirements-p2p.txt
+
+# The product with its collected static files, apart from the packages: a change of the code repeats only this.
+FROM packages AS product
+COPY requirements-build.txt requirements-node.txt ./
+RUN pip install --require-hashes --no-deps -r requirements-build.txt -r requirements-node.txt
+COPY . .
+RUN pip install --no-deps --no-build-isolation --root /product .
+
+FROM ${BASE}
+# busybox becomes the image dms.local/base:1, curl checks health, git reads repositories, pg_dump makes backups.
+RUN apt-get update \
+ && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        busybox-static ca-certificates curl git libgmp10 postgresql-client \
+ && rm -rf /var/lib/apt/lists/*
+COPY --from=packages /opt/dmsweb /opt/dmsweb
+COPY --from=product /product /
+WORKDIR /app
+COPY manage.py ./
+COPY examples examples
+# Without MALLOC_ARENA_MAX, glibc gives each thread an arena, which costs the worker tens of MB.
+ENV PATH=/opt/dmsweb/bin:$PATH \
+    PYTHONUNBUFFERED=1 \
+    PYTHONUTF8=1 \
+    MALLOC_ARENA_MAX=2 \
+    DMS_HOME=/var/lib/dmsweb \
+    DMS_IN_CONTAINER=1 \
+    DMS_LOG_FORMAT=json
+CMD ["dms", "--help"]

@@ -1,0 +1,68 @@
+"""The images of deploy/compose.yaml, built without a registry: its Dockerfile, and stand-ins for the public images."""
+
+from __future__ import annotations
+
+import io
+import re
+import ssl
+import subprocess
+import tarfile
+from contextlib import closing
+from pathlib import Path
+
+import docker
+
+from bench.compose import base, images
+from tests.support.require import ROOT, require
+
+# No more than the public image of Python has, so that the Dockerfile must install whatever else the product calls.
+PYTHON = ("ca-certificates", "python3", "python3-venv", "libpython3-dev")
+CLEAN = "rm -rf /var/cache/apt/archives/*.deb /var/lib/apt/lists/*"
+TRUSTING = """FROM {debian}
+COPY machine.crt /etc/ssl/machine.crt
+ENV PIP_CERT=/etc/ssl/machine.crt NODE_EXTRA_CA_CERTS=/etc/ssl/machine.crt
+"""
+BASE, SITE = "dms-test/python:1", "dms-test/dmsweb:1"
+
+
+def build() -> dict[str, str]:
+    """Build what has changed; return the variables that name the images to Compose."""
+    for name in ("root", "docker", "debootstrap"):
+        require(name)
+    found = {"DMS_IMAGE": SITE}
+    text = (ROOT / "deploy" / "compose.yaml").read_text()
+    with closing(docker.from_env(timeout=600)) as client:
+        for variable, public in re.findall(r"\$\{(POSTGRES_IMAGE|REDIS_IMAGE):-([^}]+)\}", text):
+            found[variable] = f"dms-test/{public}"
+            images.build(client, base.build(), public, set(), tag=found[variable])
+        client.images.build(fileobj=_trusting(), custom_context=True, tag=BASE, rm=True)
+    command = [
+        "docker",
+        "build",
+        "--network",
+        "host",
+        "--build-arg",
+        f"BASE={BASE}",
+        "--tag",
+        SITE,
+        str(ROOT),
+    ]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+    return found
+
+
+def _trusting() -> io.BytesIO:
+    """Return the context of a Debian with Python whose pip and npm trust the certificates that this machine trusts."""
+    files = {
+        "Dockerfile": TRUSTING.format(debian=base.build("dms-test/debian-python:1", PYTHON, CLEAN)).encode(),
+        "machine.crt": Path(ssl.get_default_verify_paths().cafile).read_bytes(),
+    }
+    context = io.BytesIO()
+    with tarfile.open(fileobj=context, mode="w") as tar:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            tar.addfile(entry, io.BytesIO(content))
+    context.seek(0)
+    return context
