@@ -15,11 +15,12 @@ from typing import TypeVar
 from asgiref.sync import ThreadSensitiveContext
 from django.db import connections
 
+from capabilities.rules.numbers import NUMBERS
 from dmsweb.api.limits import Application, Receive, Scope, Send
 
 Result = TypeVar("Result")
 # PostgreSQL accepts only a hundred connections, and each idle thread has one.
-IDLE_MAX = 8
+IDLE_MAX = min(8, max(2, 16 // NUMBERS.web_processes))
 _idle: list[ThreadPoolExecutor] = []
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, MutableMapping
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any
 
@@ -87,8 +88,10 @@ class Streams:
 
 
 async def _while_right(right: Right, leaving: Awaitable[Message]) -> Message:
+    look = look_at(right.who, right.check)
     try:
-        async with watched(look_at(right.who, right.check), [right.who.user]):
+        # Outside the request's context, the checks of all streams share a thread and its connection.
+        async with watched(lambda: Context().run(asyncio.ensure_future, look()), [right.who.user]):
             return await leaving
     except Lapsed as why:
         logger.info("a stream to %s is broken off: %s", right.who.identity, why.detail)

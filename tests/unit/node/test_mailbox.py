@@ -101,3 +101,13 @@ def test_one_sender_leaves_room_for_another() -> None:
     assert other.result(10) == "handled"
     assert mailbox.put(lambda: "again", ("flooder",)).result(10) == "again"
     mailbox.stop()
+
+
+def test_an_idle_thread_closes_its_connections_and_goes_on(monkeypatch):
+    monkeypatch.setattr("node.actors.rules.mailbox.IDLE_S", 0.01)
+    closed = threading.Event()
+    box = Mailbox(4, 1, closing=closed.set)
+    box.put(dict).result(10)
+    assert closed.wait(10)
+    assert box.put(lambda: 1).result(10) == 1
+    box.stop()
