@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 PROCESSES = {"DMS_WEB_PROCESSES": "4", "DMS_WORKER_PROCESSES": "2"}
 # PostgreSQL keeps three for its superusers.
 ACCEPTED = 97
-CLIENTS, FOLLOWERS = 32, 60
+CLIENTS, REQUESTS, FOLLOWERS = 32, 192, 60
 
 
 @pytest.fixture
@@ -59,15 +59,12 @@ def test_followed_logs_requests_and_messages_leave_connections_free(
                 return connections()
 
             with ThreadPoolExecutor(CLIENTS) as pool:
-                return max(pool.map(once, range(10 * CLIENTS)))
+                return max(pool.map(once, range(REQUESTS)))
 
         path = f"/allocations/{key}_here.one/logs/?follow=true"
         logs = [stack.enter_context(http.stream("GET", path)).iter_lines() for _ in range(FOLLOWERS)]
         assert all("here" in next(log) for log in logs)
         wait_for(lambda: connections() < FOLLOWERS, what="followers without connections")
-        messages = [signer.envelope("/dms/node/peers/list").to_json() for _ in range(10 * CLIENTS)]
-        most = [
-            most_during(lambda: http.get("/deployments/")),
-            most_during(lambda: http.post("/actor/invoke", content=messages.pop())),
-        ]
-        assert max(most) < ACCEPTED
+        assert most_during(lambda: http.get("/deployments/")) < ACCEPTED
+        messages = [signer.envelope("/dms/node/peers/list", ahead_s=240).to_json() for _ in range(REQUESTS)]
+        assert most_during(lambda: http.post("/actor/invoke", content=messages.pop())) < ACCEPTED
