@@ -21,6 +21,8 @@ import redis
 
 from bench.chaos_plan import ENGINE, WIPE, Injection
 from bench.site import ROOT
+from dmsweb.home import Home
+from dmsweb.launch import control
 from tests.support.own_engine import OwnEngine
 
 UP_S = 120.0
@@ -68,8 +70,14 @@ class World:
         return done.stdout
 
     def up(self) -> None:
-        """Start the site, or find it running. One at a time."""
+        """Start the site, or wait until its supervisor has brought back the killed processes. One at a time."""
+
+        def up_or_down() -> bool:
+            status = control.status(Home(self.home))
+            return bool(status["ready"] or not status["running"])
+
         with self._supervisor:
+            until(up_or_down, timeout_s=UP_S)
             self.cli("up", "--detach", "--port", str(self.port))
 
     def call(self, path: str, payload: dict[str, Any] | None = None) -> dict[str, Any]:

@@ -65,9 +65,13 @@ class Network(bootsteps.StartStopStep):
             self._thread.join(NUMBERS.p2p_stop_s)
 
     def _run(self) -> None:
-        while not settings.DMS_HOME.network_needed.exists():
+        home = settings.DMS_HOME
+        while not home.network_needed.exists():
             if self._stop.wait(LOOK_S):
                 return
+            # A supervisor of this home deletes the file when it stops.
+            if not home.network_later.exists():
+                home.network_later.touch()
         HomeLock("libp2p").take(wait=True)
         from workers.p2p.hosting import Host
 
