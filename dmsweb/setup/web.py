@@ -12,6 +12,7 @@ from pathlib import Path
 
 import psutil
 from django.conf import settings
+from django.db import connections
 from django.template.loader import render_to_string
 
 from capabilities.rules.product import MANAGE
@@ -23,6 +24,7 @@ from dmsweb.launch.processes import members
 from dmsweb.setup.completeness import passing_lack, static_lack
 from dmsweb.setup.entering import site_enter
 from node.logger import services as log_settings
+from node.selectors import host_node
 
 logger = logging.getLogger(__name__)
 FILES = 65_536
@@ -84,7 +86,7 @@ class WebProcess:
         warnings.filterwarnings("ignore", "StreamingHttpResponse must consume synchronous iterators")
         if not members.supervised():
             os.environ.setdefault("DMS_PROCESS", "web")
-            self._lack, self._unstyled = passing_lack(), static_lack()
+            self._lack, self._unstyled = _site_join(), static_lack()
             if lack := self._lack or self._unstyled:
                 logger.warning("pages answer 503: %s", lack.told)
             self._record = site_enter("web")
@@ -92,7 +94,7 @@ class WebProcess:
 
     def _look_again(self) -> None:
         try:
-            self._lack = passing_lack()
+            self._lack = _site_join()
         except Refusal as refusal:
             self._lack = refusal
 
@@ -114,6 +116,15 @@ class WebProcess:
             _adopt(bind, port)
             members.listens(self._record, site_url(bind, port, "https" if settings.DMS_TLS_SELF else "http"))
             self._record = None
+
+
+def _site_join() -> Refusal | None:
+    """Return what the site lacks. Once that is nothing, note this process' node: it asks the others for their logs."""
+    lack = passing_lack()
+    if lack is None:
+        os.environ["DMS_NODE_ID"] = str(host_node().pk)
+        connections.close_all()
+    return lack
 
 
 def _adopt(bind: str, port: int) -> None:

@@ -41,7 +41,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         queues.offer(app, node.pk, asked=options.get("queues") or ())
         site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:
-        raise SystemExit("; ".join(filter(None, [refusal.detail, refusal.hint]))) from None
+        raise SystemExit(refusal.told) from None
     except DatabaseFault as fault:
         raise SystemExit(f"the database cannot be used: {' '.join(str(fault).split())}") from None
     finally:

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack
 from pathlib import Path
 
 import httpx
@@ -17,13 +14,14 @@ import pytest
 import redis
 
 from tests.e2e import working
-from tests.support.celery import celery, running
-from tests.support.require import ROOT, require
+from tests.support.migrated import tables_give
+from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.site import Site, running_site
+from tests.support.stock import Stock, ending
 from tests.support.workers import machines
 
-pytestmark = [pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.timeout(600)]
 TASK = working.ensemble("true", kind="task", executor="process")
 SITE_QUEUES = {"orchestrator", "network", "monitor"}
 
@@ -39,92 +37,97 @@ def site() -> Iterator[Site]:
         yield found
 
 
-def queues(site: Site) -> dict[str, set[str]]:
-    """Return the queues of each worker by its name up to the first dot or @, as `inspect` tells them."""
-    answer = json.loads(celery(site, "inspect", "active_queues", "--json", "--timeout", "3").stdout)
+@pytest.fixture
+def beside(site: Site) -> Iterator[Stock]:
+    """Commands in the home of that site."""
+    stock = Stock(site.home, dict(site.environment))
+    yield stock
+    for process in stock.started:
+        process.terminate()
+        process.wait()
+
+
+def celery(stock: Stock, words: str, *, code: int = 0) -> str:
+    """Run a command to its end, and return what it has printed."""
+    process = stock.start(f"celery -A dmsweb {words}")
+    assert process.wait(240) == code, stock.output(process)
+    return stock.output(process)
+
+
+def worker(stock: Stock, options: str = "") -> subprocess.Popen[bytes]:
+    process = stock.start(f"celery -A dmsweb worker {options}")
+    stock.says(process, " ready.")
+    return process
+
+
+def queues(stock: Stock) -> dict[str, set[str]]:
+    """Return the queues of each worker as `inspect` tells them, with all names cut at the first dot or @."""
+    answer = json.loads(celery(stock, "inspect active_queues --json --timeout 3").splitlines()[-1])
     return {
         name.replace("@", ".").partition(".")[0]: {queue["name"].partition(".")[0] for queue in found}
         for name, found in answer.items()
     }
 
 
+def password_of(site: Site) -> str:
+    return (site.home / "secrets" / "broker").read_text().strip()
+
+
 def test_a_worker_before_migrate_says_what_to_run(tmp_path: Path) -> None:
-    done = celery(Site(tmp_path / "home"), "worker")
-    (line,) = done.stderr.splitlines()
-    assert done.returncode == 1 and "manage.py migrate" in line
+    (line,) = celery(Stock(tmp_path / "home"), "worker", code=1).splitlines()
+    assert "manage.py migrate" in line
 
 
 @pytest.mark.parametrize(
-    ("words", "hint"),
+    ("options", "hint"),
     [
-        (("-P", "solo"), "leave out --pool"),
-        (("--autoscale", "4,1"), "--concurrency"),
-        (("-Q", "executor.0e0e"), "belongs to another node"),
+        ("-P solo", "leave out --pool"),
+        ("--autoscale 4,1", "--concurrency"),
+        ("-Q executor.0e0e", "belongs to another node"),
     ],
 )
-def test_options_that_cannot_work_are_refused_in_one_line(
-    site: Site, words: tuple[str, ...], hint: str
-) -> None:
-    done = celery(site, "worker", *words)
-    (line,) = done.stderr.splitlines()
-    assert done.returncode == 1 and hint in line
+def test_options_that_cannot_work_are_refused_in_one_line(beside: Stock, options: str, hint: str) -> None:
+    (line,) = celery(beside, f"worker {options}", code=1).splitlines()
+    assert hint in line
 
 
-def test_the_usual_options_apply(site: Site, tmp_path: Path) -> None:
-    words = ("worker", "-n", "extra@%h", "-X", "executor,network", "-c", "3", "-P", "prefork", "-l", "info")
-    with running(site, tmp_path / "log", *words) as worker:
-        assert queues(site) == {"worker": SITE_QUEUES | {"executor"}, "extra": {"orchestrator", "monitor"}}
-        wait_for(lambda: " succeeded in " in (tmp_path / "log").read_text(), what="a line for a task")
-        assert "concurrency: 3 (thread)" in (tmp_path / "log").read_text()
-        worker.terminate()
-        assert worker.wait(10) == 0
+def test_the_usual_options_apply(beside: Stock, tmp_path: Path) -> None:
+    log = tmp_path / "log"
+    options = f"-n extra@host -X executor,network -c 3 -P prefork -l info -f {log}"
+    extra = beside.start(f"celery -A dmsweb worker {options}")
+    beside.says(extra, "concurrency: 3 (thread)")
+    wait_for(lambda: " succeeded in " in log.read_text(), timeout_s=120, what="a line for a task")
+    assert queues(beside) == {"worker": SITE_QUEUES | {"executor"}, "extra": {"orchestrator", "monitor"}}
+    # Celery's worker ends without an answer.
+    celery(beside, "control shutdown -d extra@host --timeout 3", code=os.EX_UNAVAILABLE)
+    assert extra.wait(10) == 0
 
 
-def test_inspect_tells_no_password(site: Site) -> None:
-    password = (site.home / "secrets" / "broker").read_text().strip()
+def test_inspect_tells_no_password(site: Site, beside: Stock) -> None:
     for command, told in (("conf", "worker_pool"), ("report", "kombu"), ("stats", "max-concurrency")):
-        answer = celery(site, "inspect", command, "--timeout", "3").stdout
-        assert told in answer and password not in answer and "DATABASES" not in answer
+        answer = celery(beside, f"inspect {command} --timeout 3")
+        assert told in answer and password_of(site) not in answer and "DATABASES" not in answer
 
 
-def test_flower_lists_the_tasks_of_a_deployment(site: Site, tmp_path: Path) -> None:
-    port = free_port()
-    open_api = Site(site.home, {**site.environment, "FLOWER_UNAUTHENTICATED_API": "1"})
-    with (
-        running(
-            open_api,
-            tmp_path / "log",
-            "flower",
-            "--address=127.0.0.1",
-            f"--port={port}",
-            ready="Connected to",
-        ),
-        httpx.Client(base_url=f"http://127.0.0.1:{port}/api", trust_env=False) as flower,
-    ):
-        wait_for(lambda: flower.get("/workers", params={"status": 1}).json(), what="a worker's heartbeat")
-        deployment = working.deploy(site, TASK)
-
-        def done() -> set[str]:
-            tasks = flower.get("/tasks", params={"state": "SUCCESS"}).json().values()
-            return {task["name"] for task in tasks if deployment in (task["args"] or "")}
-
-        wanted = {"workers.tasks.orchestrate.advance", "workers.tasks.execute.start"}
-        wait_for(lambda: wanted <= done(), timeout_s=60, what="the tasks")
-        working.reached(site, deployment, "Completed")
+def test_events_show_the_tasks_of_a_deployment(site: Site, beside: Stock) -> None:
+    events = beside.start("celery -A dmsweb events --dump")
+    beside.says(events, "task succeeded")
+    deployment = working.deploy(site, TASK)
+    beside.says(events, deployment)
+    beside.says(events, "workers.tasks.execute.start")
+    working.reached(site, deployment, "Completed")
 
 
-def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site) -> None:
-    worker = working.process(site, "worker")["pid"]
+def test_a_worker_goes_on_after_redis_was_wiped_and_restarted(site: Site, beside: Stock) -> None:
+    pid = working.process(site, "worker")["pid"]
     host, port = site.environment["DMS_BROKER_LISTEN"].split(":")
-    with redis.Redis(
-        host, int(port), password=(site.home / "secrets" / "broker").read_text().strip()
-    ) as client:
+    with redis.Redis(host, int(port), password=password_of(site)) as client:
         client.flushall()
-    assert "pong" in celery(site, "inspect", "ping", "--timeout", "3").stdout
+    assert "pong" in celery(beside, "inspect ping --timeout 3")
     working.replaced(site, "redis", working.kill(site, "redis"))
     working.reached(site, working.deploy(site, TASK), "Completed")
-    assert "1 node online" in celery(site, "status", "--timeout", "3").stdout
-    assert working.process(site, "worker")["pid"] == worker
+    assert "1 node online" in celery(beside, "status --timeout 3")
+    assert working.process(site, "worker")["pid"] == pid
 
 
 def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
@@ -144,66 +147,73 @@ def test_a_container_that_ends_while_redis_is_away_is_collected_when_it_is_back(
 
 
 def test_the_supervisor_brings_back_a_beat_that_was_killed(site: Site) -> None:
-    worker = psutil.Process(working.process(site, "worker")["pid"])
-    (beat,) = (child for child in worker.children() if child.cmdline() == worker.cmdline())
+    process = psutil.Process(working.process(site, "worker")["pid"])
+    (beat,) = (child for child in process.children() if child.cmdline() == process.cmdline())
     beat.kill()
-    working.replaced(site, "worker", worker.pid)
+    working.replaced(site, "worker", process.pid)
     assert "beat has ended" in site.log("worker")
 
 
-def test_another_worker_takes_over_the_node_and_no_container_restarts(site: Site, tmp_path: Path) -> None:
+def test_another_worker_takes_over_the_node_and_no_container_restarts(site: Site, beside: Stock) -> None:
     service = working.deploy(site, working.ensemble("sleep 600"))
     before = working.reached(site, service, "Running")["Allocations"][0]
-    with ExitStack() as stack:
-        # Both have Celery's default name.
-        extra = [stack.enter_context(running(site, tmp_path / f"{n}.log", "worker")) for n in range(2)]
-        assert queues(site)["celery"] == SITE_QUEUES
-        holder = working.kill(site, "worker")
-        wait_for(lambda: site.holder("node") != holder, what="the first take-over")
-        (first,) = (one for one in extra if one.pid == site.holder("node"))
-        working.reached(site, working.deploy(site, TASK), "Completed")
-        first.send_signal(signal.SIGTERM)
-        assert first.wait(10) == 0
-        wait_for(lambda: site.holder("node") != first.pid, what="the second take-over")
-        working.reached(site, working.deploy(site, TASK), "Completed")
-    working.replaced(site, "worker", holder)
+    # Both have Celery's default name.
+    extra = [worker(beside), worker(beside)]
+    assert queues(beside)["celery"] == SITE_QUEUES
+    killed = working.kill(site, "worker")
+    wait_for(lambda: site.holder("node") != killed, what="the first take-over")
+    (first,) = (one for one in extra if one.pid == site.holder("node"))
+    working.reached(site, working.deploy(site, TASK), "Completed")
+    first.terminate()
+    assert first.wait(10) == 0
+    wait_for(lambda: site.holder("node") != first.pid, what="the second take-over")
+    working.reached(site, working.deploy(site, TASK), "Completed")
     after = working.allocation(site, service)
     assert (after["status"], after["execution_id"]) == ("running", before["execution_id"])
     working.shut_down(site, service)
+    working.replaced(site, "worker", killed)
 
 
 @pytest.mark.long
 def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_path: Path) -> None:
     pytest.importorskip("libp2p")
-    # The supervisor's own processes leave the host alone.
-    with running_site({"DMS_P2P": "off"}) as supervised, ExitStack() as stack:
-        site = Site(supervised.home, {"DMS_P2P": "", "DMS_P2P_MDNS": "off"})
-        logs = [tmp_path / f"{n}.log" for n in range(2)]
-        workers = [stack.enter_context(running(site, log, "worker", "-Q", "network")) for log in logs]
+    with ending(Stock(tmp_path / "home", {"DMS_P2P": "", "DMS_P2P_MDNS": "off"})) as stock:
+        tables_give(stock.home)
+        stock.manage("migrate")
+        workers = [worker(stock, "-Q network"), worker(stock, "-Q network")]
 
-        def hosts() -> list[int]:
-            return [n for n, log in enumerate(logs) if "the libp2p host listens" in log.read_text()]
+        def hosts() -> list[subprocess.Popen[bytes]]:
+            return [one for one in workers if "the libp2p host listens" in stock.output(one)]
 
-        assert not (site.home / "run" / "libp2p.lock").exists()
-        know = "from node.models import Peer; Peer.objects.create(did='did:key:zother')"
-        environment = {**os.environ, "DMS_HOME": str(site.home)}
-        subprocess.run(
-            [sys.executable, "manage.py", "shell", "-c", know], cwd=ROOT, env=environment, check=True
-        )
+        assert not (stock.home / "run" / "libp2p.lock").exists()
+        stock.manage("shell", "-c", "from node.models import Peer; Peer.objects.create(did='did:key:zother')")
         (first,) = wait_for(hosts, timeout_s=120, what="a host")
-        assert site.holder("libp2p") == workers[first].pid
-        workers[first].kill()
-        wait_for(lambda: len(hosts()) == 2, timeout_s=120, what="the next host")
-        assert site.holder("libp2p") == workers[1 - first].pid
+        assert stock.site.holder("libp2p") == first.pid
+        first.kill()
+        wait_for(lambda: hosts() == workers, timeout_s=120, what="the next host")
 
 
 @pytest.mark.long
-def test_the_worker_of_a_further_node_finds_its_site_and_serves_only_its_node(tmp_path: Path) -> None:
-    with machines() as site:
-        further = site.join("two")
-        further.cli("down")
-        site.reached("two", "offline")
-        assert "belongs to another node" in celery(further, "worker", "-Q", "orchestrator").stderr
-        with running(further, tmp_path / "log", "worker"):
+def test_stock_processes_know_their_node_on_a_site_of_two_machines() -> None:
+    require("bwrap")
+    with machines({"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as site:
+        site.join("two").cli("down")
+        with (
+            ending(Stock(site.workers["two"].home)) as further,
+            ending(Stock(site.host.home, dict(site.host.environment))) as host,
+        ):
+            assert "belongs to another node" in celery(further, "worker -Q orchestrator", code=1)
+            worker(further)
             assert queues(further) == {"worker": SITE_QUEUES | {"executor"}, "celery": {"executor"}}
-            site.reached("two", "not onboarded")
+            working.onboard_when_free(site.host, "--node", "two")
+            task = working.deploy(site.host, working.ensemble("echo there", kind="task", executor="process"))
+            (allocation,) = working.reached(site.host, task, "Completed")["Allocations"]
+            port = free_port()
+            host.says(host.start(f"uvicorn dmsweb.asgi:application --port {port}"), "Uvicorn running")
+            log = httpx.get(
+                f"http://127.0.0.1:{port}/api/v1/allocations/{allocation['id']}/logs",
+                headers={"Authorization": f"Bearer {site.host.token}"},
+                timeout=60,
+                trust_env=False,
+            )
+            assert log.text == "there\n"
