@@ -61,8 +61,9 @@ class Leases:
         self._ends = {
             job.pk: self._ends.get(job.pk) or ended_jobs.must_end_at(job)
             for job in jobs
-            if job.pk in self._ends
-            or (job.deployment.stop_wanted and job.lease_s and ended_jobs.lease_end(job) < now)
+            # A job that is not stopping has replaced the one whose end was noted: rounds share their id.
+            if job.deployment.stop_wanted
+            and (job.pk in self._ends or (job.lease_s and ended_jobs.lease_end(job) < now))
         }
         if over := [pk for pk, at in self._ends.items() if at <= now]:
             self._end(over)

@@ -94,3 +94,18 @@ def test_a_worker_node_kills_only_what_the_host_node_has_ended(
     ended_jobs.jobs_lapse(timezone.now())
     keeper.turn()
     assert killed == ["one-1"]
+
+
+def test_the_next_round_of_a_job_does_not_inherit_the_end_of_the_last(
+    keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    silent_for(LEASE_S + 0.1, due=False)
+    ended_jobs.jobs_let_go(timezone.now())
+    keeper.turn()
+    Deployment.objects.update(stop_wanted=False, fail_wanted=False)
+    Job.objects.update(epoch=2, lapsed=False)
+    silent_for(0, due=False)
+    later = timezone.now() + timedelta(seconds=STOP_S)
+    monkeypatch.setattr(leases, "timezone", SimpleNamespace(now=lambda: later))
+    keeper.turn()
+    assert killed == []
