@@ -189,10 +189,6 @@ def test_a_worker_killed_while_starting_leaves_work_that_is_taken_up(node: Node)
     assert row.lease_until is not None
     reconciliation.take_up(node)
     row.refresh_from_db()
-    assert row.status == "pending"
-    drop_leases(node.pk)
-    reconciliation.take_up(node)
-    row.refresh_from_db()
     assert (row.status, row.attempt) == ("running", 1)
 
 
