@@ -126,9 +126,9 @@ def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Sto
         run_example(window.open("/deployments/new/"), "#deployment-head .page-title", worker)
         wait_for(lambda: set(STARTING) <= tasks_of(flower), what="the tasks of the start in Flower")
         assert "hello from" in stock.site.cli("logs", "hello").stdout
-        stock.site.cli("delete", "hello")
 
         window.open("/admin/").get_by_role("button", name=re.compile("^Offboard ")).click()
+        stock.site.cli("delete", "hello")
         page.get_by_role("link", name=re.compile("^Onboard ")).click()
         onboard(page)
         page.get_by_role("link", name="Deploy", exact=True).click()
