@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 
@@ -20,6 +21,7 @@ from dmsweb.accounts.models import ApiToken, User
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_create
 from dmsweb.home import write_private
+from dmsweb.launch.processes.members import site_runs
 from node.models import Node
 
 BROKER_S = 3.0
@@ -115,9 +117,16 @@ def local_token_ensure() -> None:
     write_private(path, text)
 
 
+def quiet_while_down() -> None:
+    """Do not warn of live updates that cannot be published while the site is down: no page waits for them."""
+    if not site_runs(settings.DMS_HOME):
+        logging.getLogger("node.pages.live").setLevel(logging.ERROR)
+
+
 def superuser_complete(user: User) -> None:
     """Give a superuser a key and the administrator's role. Before the site has a node, there is nothing to give."""
     if Node.objects.exists():
+        quiet_while_down()
         role_assign(user, ADMIN)
         local_token_ensure()
 

@@ -36,7 +36,7 @@ def test_migrate_and_createsuperuser_make_a_site_with_an_administrator(stock):
     assert "manage.py createsuperuser" in stock.manage("migrate")
     for name in ("db/dms.sqlite3", "db/nonces.sqlite3", "key/dms.json"):
         assert (stock.home / name).exists()
-    stock.superuser("admin")
+    assert stock.superuser("admin") == "Superuser created successfully.\n"
     assert stock.manage("shell", "-v", "0", "-c", RIGHTS).split() == ["admin", "True", "admin", "True", "1"]
     assert (stock.home / "secrets" / "cli-token").exists()
 

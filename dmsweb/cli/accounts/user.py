@@ -7,7 +7,6 @@ already. The verbs note them in the audit log.
 
 from __future__ import annotations
 
-import logging
 import os
 import sys
 from types import ModuleType
@@ -21,7 +20,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, need_linux, verb, verbs
 from dmsweb.cli.common.ways import told
-from dmsweb.launch.processes.members import site_runs, site_urls
+from dmsweb.launch.processes.members import site_urls
 
 ADMIN = "admin"
 NAMES = {"MachineUser": "machine_user"}
@@ -307,14 +306,13 @@ def accounts(session: Session) -> ModuleType:
     import django
 
     django.setup()
-    if not site_runs(session.home):
-        # Without a running site no page waits for live updates, so a failure to publish them does not matter.
-        logging.getLogger("node.pages.live").setLevel(logging.ERROR)
     from capabilities.audit.recorder import begin
     from dmsweb.accounts import services
     from dmsweb.database.schema import is_current
     from dmsweb.setup.prepare import prepare
+    from dmsweb.setup.steps import quiet_while_down
 
+    quiet_while_down()
     if not is_current():
         prepared = prepare(session.output.log)
         if prepared.admin_password:
