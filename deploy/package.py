@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +72,10 @@ class StaticFiles(BuildHookInterface[Any]):
 
     def dependencies(self) -> list[str]:
         """Return what the build needs: Django collects the files of all applications, in their tested versions."""
-        return [*locked(Path(self.root, "requirements.txt")), NPM]
+        # pip refuses other versions of what it has installed for hatchling, such as `packaging`.
+        there = {one.name.lower() for one in distributions()}
+        pins = locked(Path(self.root, "requirements.txt"))
+        return [*(pin for pin in pins if pin.partition("==")[0] not in there), NPM]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Make the files and add them to the package."""
