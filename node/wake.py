@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Final
+from uuid import UUID
 
 from celery import current_app
 from django.db import transaction
@@ -24,14 +25,29 @@ from node.logger.rules.context import request_id
 from node.logger.rules.spans import TRACE_HEADER, carried
 
 logger = logging.getLogger(__name__)
-# The queue of the worker that talks to other sites.
+# The queue of the tasks that talk to other sites.
 NETWORK: Final = "network"
+# The queues of nodes begin with this name. In `-Q` and `-X` it stands for the queue of the home's node.
+EXECUTOR: Final = "executor"
 # The header with the id of the request for which a task works.
 REQUEST_HEADER = "dms_request"
 # A broker that refuses a connection does so at once. A failure that takes this long means that it is silent.
 SILENT_S: Final = 1.0
 _unsent: Final = contextvars.ContextVar("unsent", default=False)
 _silent_until = 0.0
+
+
+def node_queue(node_id: UUID | str) -> str:
+    """Return the queue of a node."""
+    return f"{EXECUTOR}.{node_id}"
+
+
+def node_of(queue: str) -> UUID | None:
+    """Return the node whose queue this is; None for any other queue."""
+    try:
+        return UUID(queue.removeprefix(f"{EXECUTOR}."))
+    except ValueError:
+        return None
 
 
 @contextmanager

@@ -21,12 +21,12 @@ from deployments.image.selectors import Users, demand_on_image, images_visible_t
 from node.actors.registry import Call, behavior
 from node.image.rules import asked_for
 from node.image.services import image_delete_ask, image_pull_ask
+from node.machine.services.ledger import IMAGES
 from node.machine.services.onboarding import require_onboarded
 from node.models import Image
 from node.selectors import node_named
-from node.wake import wake
+from node.wake import node_queue, wake
 
-LOOK = "workers.tasks.images.look"
 SHOWN = 10
 # The parts of an image's name: https://github.com/distribution/reference
 REFERENCE = re.compile(
@@ -64,7 +64,7 @@ def image_pull(call: Call, request: ImagePullRequest) -> ImagePullResponse:
     node = node_named(request.node) if request.node else call.node
     require_onboarded(node)
     row = image_pull_ask(node, call.invoker, name)
-    wake(LOOK, queue=f"executor.{node.pk}")
+    wake(IMAGES, queue=node_queue(node.pk))
     return ImagePullResponse(ok=True, name=row.wanted, node=node.name)
 
 
@@ -79,7 +79,7 @@ def image_delete(call: Call, request: ImageDeleteRequest) -> ImageDeleteResponse
     if users := users_of([row], call.invoker)[row.pk]:
         raise _in_use(row, users)
     image_delete_ask(row)
-    wake(LOOK, queue=f"executor.{row.node_id}")
+    wake(IMAGES, queue=node_queue(row.node_id))
     return ImageDeleteResponse(ok=True, name=str(row), node=row.node.name, size_bytes=row.size_bytes)
 
 

@@ -49,7 +49,7 @@ from node.models import Node
 from node.outside import OUTSIDE
 from node.pages.rules.formats import count
 from node.peers.selectors.names import site_name
-from node.wake import wake
+from node.wake import node_queue, wake
 
 STEPS_MAX = 32
 NEEDED_TO_PLACE = ("ensemble", "demand")
@@ -206,7 +206,7 @@ def _prepare(deployment: Deployment, usage: Mapping[str, Any] | None, *, has_roo
     if deployment.orchestrator.name in outcome.names:
         specs = ensemble.allocations.values()
         for executor in {spec.executor for spec in specs if not spec.execution.params.get("network_mode")}:
-            wake(PREPARE, deployment.pk, executor, queue=f"executor.{deployment.orchestrator_id}")
+            wake(PREPARE, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
     return _commit(deployment, usage, outcome.winners)
 
 
@@ -450,7 +450,7 @@ def _finish(deployment: Deployment) -> None:
     release(list(own.values_list("pk", flat=True)))
     shares.shares_take_back(deployment)
     for node in set(own.values_list("node_id", flat=True)):
-        wake(CLEAN_UP, deployment.pk, queue=f"executor.{node}")
+        wake(CLEAN_UP, deployment.pk, queue=node_queue(node))
 
 
 def failure(allocation: Allocation) -> Line:

@@ -31,7 +31,7 @@ from deployments.rules import states
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
 from deployments.volume.unnamed import unnamed_drop
-from node.wake import wake
+from node.wake import node_queue, wake
 
 TAKE_AWAY = "workers.tasks.removal.take_away"
 MARK_AT_ONCE = 200
@@ -82,7 +82,7 @@ def _mark(keys: list[str], actor: str) -> int:
             announce(row)
         unnamed_drop()
         for node_id in {row.orchestrator_id for row in rows}:
-            wake(TAKE_AWAY, queue=f"executor.{node_id}")
+            wake(TAKE_AWAY, queue=node_queue(node_id))
     return len(rows)
 
 

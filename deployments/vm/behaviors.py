@@ -30,10 +30,9 @@ from deployments.vm.messages import (
 from deployments.vm.models import VmImage
 from deployments.vm.services import VM, image_add, image_delete
 from node.actors.registry import Call, behavior
+from node.machine.services.ledger import IMAGES
 from node.selectors import host_node
-from node.wake import wake
-
-LOOK = "workers.tasks.images.look"
+from node.wake import node_queue, wake
 
 
 @behavior("/dms/node/vm/start/custom", request=VmStartRequest, response=VmStartResponse, changes=True)
@@ -80,7 +79,7 @@ def vm_image_add(call: Call, request: VmImageAddRequest) -> VmImageItem:
         bundle=request.bundle,
     )
     if request.url:
-        wake(LOOK, queue=f"executor.{host_node().pk}")
+        wake(IMAGES, queue=node_queue(host_node().pk))
     return _item(row)
 
 

@@ -15,7 +15,7 @@ from node.models import Volume
 from node.selectors import host_node
 from node.volume.people import COMPARE
 from node.volume.services import volume_delete_ask, volume_gone
-from node.wake import NETWORK, wake
+from node.wake import NETWORK, node_queue, wake
 
 TAKE_AWAY: Final = "workers.tasks.execute.disks"
 SHOWN: Final = 10
@@ -53,6 +53,6 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
         wake(COMPARE, node.site, queue=NETWORK)
         freed.send(sender=None, node_id=host_node().pk)
     elif node.left_at is None:
-        wake(TAKE_AWAY, queue=f"executor.{row.node_id}")
+        wake(TAKE_AWAY, queue=node_queue(row.node_id))
     else:
         volume_gone(row)  # its files are on a machine that has left the site

@@ -8,7 +8,7 @@ from dmsweb.accounts.roles import roles_ensure
 from workers.runtime.alone import alone
 
 
-@shared_task(name="dmsweb.accounts.tasks.keep_roles")
+@shared_task
 @alone
 def keep_roles() -> None:
     """Renew the tokens of roles whose lifetime is more than half over."""

@@ -19,6 +19,7 @@ from rest_framework.views import APIView
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from dmsweb.database.schema import is_current
+from node.broker import broker
 from node.pages.verbs import invoked
 from node.status.behaviors import MetricsResponse
 
@@ -53,14 +54,11 @@ def _database() -> dict[str, Any]:
 
 
 def _broker() -> dict[str, Any]:
-    timeout = NUMBERS.ready_check_timeout_s
-    client = redis.Redis.from_url(settings.REDIS_URL, socket_timeout=timeout, socket_connect_timeout=timeout)
     try:
-        client.ping()
+        with broker(NUMBERS.ready_check_timeout_s) as client:
+            client.ping()
     except (redis.RedisError, OSError) as error:
         return {"ok": False, "reason": f"broker: {type(error).__name__}"}
-    finally:
-        client.close()
     return {"ok": True}
 
 

@@ -15,7 +15,7 @@ from node.capability.rules.benchmark import VERSION, hardware_hash
 from node.machine.services.hardware import node_event, probe
 from node.models import BenchmarkRun, Node, Reservation
 from node.pages.live import changed
-from node.wake import wake
+from node.wake import node_queue, wake
 from node.workers.stopping import Interrupted
 
 MEASURE = "workers.tasks.benchmark.measure"
@@ -53,7 +53,7 @@ def ask(node: Node, *, by: str = "", force: bool = False, reason: str = "") -> B
     try:
         with transaction.atomic():
             row = BenchmarkRun.objects.create(node=node, asked_by=by, forced=force, reason=reason[:200])
-            wake(MEASURE, row.pk, queue=f"executor.{node.pk}")
+            wake(MEASURE, row.pk, queue=node_queue(node.pk))
             changed(f"node.{node.pk}")
     except IntegrityError:
         return BenchmarkRun.objects.get(node=node, status__in=OPEN)

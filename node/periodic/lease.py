@@ -12,24 +12,18 @@ import socket
 from contextlib import suppress
 from typing import Final
 
-from django.conf import settings
 from redis import Redis, RedisError
 from redis.exceptions import LockError
 
 from capabilities.rules.numbers import NUMBERS
+from node.broker import broker
 
 KEY: Final = "dms:beat"
 
 
-def broker() -> Redis:
-    """Return a new client of the site's Redis."""
-    timeout_s = NUMBERS.beat_look_s
-    return Redis.from_url(settings.REDIS_URL, socket_timeout=timeout_s, socket_connect_timeout=timeout_s)
-
-
 def living_beat() -> str:
     """Return the process and machine of the beat that has the lease; empty if none has, or if Redis is away."""
-    with suppress(RedisError), broker() as client:
+    with suppress(RedisError), broker(NUMBERS.beat_look_s) as client:
         if isinstance(owner := client.get(KEY), bytes):
             return owner.decode(errors="replace").rpartition("/")[0]
     return ""

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import fcntl
 import itertools
 import os
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from django.conf import settings
 from prometheus_client import Counter, Histogram, values
+
+from node.workers.locks import lock_keep
 
 SECONDS: Final = (0.005, 0.02, 0.1, 0.5, 2.0, 10.0, 60.0)
 # The size with which the library creates its files.
@@ -35,23 +35,13 @@ def _reserved(pid: int) -> int:
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         os.environ["PROMETHEUS_MULTIPROC_DIR"] = str(folder)
-        number = next(number for number in itertools.count() if _locked(folder / f"{number}.lock"))
+        number = next(number for number in itertools.count() if lock_keep(folder / f"{number}.lock"))
         for kind in ("counter", "histogram"):
             _reserve(folder / f"{kind}_{number}.db")
     except OSError:
         values.ValueClass = values.MutexValue
         return -pid
     return number
-
-
-def _locked(path: Path) -> bool:
-    """Lock a file until this process ends; False if another has."""
-    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
-    with suppress(BlockingIOError):
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        return True
-    os.close(file)
-    return False
 
 
 def _reserve(path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Locks on files that exist only while somebody holds them. The kernel frees a lock when its process ends."""
+"""File locks, by which the processes of a home divide work. The kernel frees a lock when its process ends."""
 
 from __future__ import annotations
 
@@ -8,6 +8,19 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO
+
+
+def lock_keep(path: Path, *, wait: bool = False) -> bool:
+    """Lock a file until this process ends, and write the pid into it. Return False if another process has the lock."""
+    file = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+    except BlockingIOError:
+        os.close(file)
+        return False
+    with suppress(OSError):  # a full disk
+        os.pwrite(file, f"{os.getpid():<10}\n".encode(), 0)
+    return True
 
 
 @contextmanager

@@ -22,10 +22,11 @@ from redis import Redis
 from capabilities.rules.numbers import NUMBERS
 from node.models import Node, PeriodicTask
 from node.periodic.lease import KEY, living_beat
+from node.wake import node_queue
 from tests.support.services import redis_server
 from tests.unit.node.machines import make_node
 from workers.runtime import beat
-from workers.runtime.schedule import EACH_NODE, every, node_queue
+from workers.runtime.schedule import EACH_NODE, every
 
 pytestmark = pytest.mark.django_db(transaction=True)
 

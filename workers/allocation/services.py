@@ -44,6 +44,7 @@ from deployments.rules import states
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
+from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
@@ -77,7 +78,6 @@ from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
 # The exit code of a process that was killed.
 KILLED = 137
-ADVANCE = "workers.tasks.orchestrate.advance"
 
 
 def advance(deployment_id: str) -> str:

@@ -18,6 +18,7 @@ from deployments.remote.services.grants import ensemble_path
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node
+from node.wake import node_queue
 from workers.remote.nodes.pipes import Heartbeat, Pipe
 
 SERVE = "workers.tasks.files.serve"
@@ -70,7 +71,7 @@ class HostSource:
 
     def __init__(self, allocation: Allocation) -> None:
         self._allocation = allocation.pk
-        self._queue = f"executor.{host_node().pk}"
+        self._queue = node_queue(host_node().pk)
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
         """Yield the parts that the host node puts into a pipe."""

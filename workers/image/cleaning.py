@@ -30,6 +30,7 @@ from node.machine.rules.quantities import show_bytes
 from node.machine.services.hardware import node_event, usage_now
 from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node
+from node.wake import node_queue
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.registry import executors
@@ -64,7 +65,7 @@ def turn(node: Node, lacking: int = 0) -> int:
     state = (node.executors or {}).get("docker") or {}
     for row in pulls_open(node):
         if stock is not None and state.get("available"):
-            send_once(PULL, row.pk, queue=f"executor.{node.pk}")
+            send_once(PULL, row.pk, queue=node_queue(node.pk))
         else:
             pull_ended(row, f"{node.name} has no container engine: {state.get('detail') or 'none was found'}")
     if stock is None or not state.get("available"):

@@ -20,7 +20,7 @@ from capabilities.rules.numbers import NUMBERS
 from node.models import Peer
 from node.peers.rules import hosting
 from node.wake import NETWORK
-from workers.runtime.home_lock import HomeLock
+from node.workers.locks import lock_keep
 from workers.runtime.queues import consumed
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ class Network(bootsteps.StartStopStep):
             # A supervisor of this home deletes the file when it stops.
             if not home.network_later.exists():
                 home.network_later.touch()
-        HomeLock("libp2p").take(wait=True)
+        lock_keep(home.path("run", "libp2p.lock"), wait=True)
         from workers.p2p.hosting import Host
 
         self._host = Host(self._bind, self._stop)

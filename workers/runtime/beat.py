@@ -25,10 +25,11 @@ from django.utils import timezone
 from redis import RedisError
 
 from capabilities.rules.numbers import NUMBERS
+from node.broker import broker
 from node.models import Node
-from node.periodic.lease import Lease, broker
+from node.periodic.lease import Lease
+from node.wake import node_queue
 from workers.runtime.periodic import apart_s, entries_for, interval_of, last_runs, queue_of, rows_keep
-from workers.runtime.schedule import node_queue
 
 logger = logging.getLogger(__name__)
 # A queue with fewer messages is not backed up: they may have arrived a moment ago.
@@ -45,7 +46,7 @@ class Scheduler(beat.Scheduler):
     worker = 0
 
     def __init__(self, *args: Any, **options: Any) -> None:
-        self._broker = broker()
+        self._broker = broker(NUMBERS.beat_look_s)
         self._lease = Lease(self._broker)
         self._state = ""
         self._look_at = self._leased_until = 0.0

@@ -12,17 +12,19 @@ from typing import Any
 
 from celery import bootsteps
 from celery.signals import worker_ready
+from django.conf import settings
 from django.db import Error as DatabaseFault
 from django.db import close_old_connections, connections
 
 from capabilities.rules.numbers import NUMBERS
 from node.logger import services as logger_settings
 from node.models import Node
+from node.wake import EXECUTOR
+from node.workers.locks import lock_keep
 from node.workers.stopping import STOPPING
 from workers.runtime import lifecycle
-from workers.runtime.home_lock import HomeLock
 from workers.runtime.periodic import sweeps_send
-from workers.runtime.queues import OF_THE_NODE, consumed
+from workers.runtime.queues import consumed
 from workers.runtime.shutdown import stop_soon
 
 logger = logging.getLogger(__name__)
@@ -40,15 +42,15 @@ class NodeWorker(bootsteps.StartStopStep):
 
     def __init__(self, worker: Any, **options: Any) -> None:
         super().__init__(worker, **options)
-        self._queue = worker.app.amqp.queues[OF_THE_NODE]
+        self._queue = worker.app.amqp.queues[EXECUTOR]
         self.enabled = self._queue.name in consumed(worker.app)
         # A stop waits for a take-over that has begun, so that the node's last word is the goodbye.
         self._changing = threading.Lock()
         self._held: Node | None = None
 
     def start(self, worker: Any) -> None:
-        node, lock = lifecycle.own_node(), HomeLock("node")
-        if not lock.take(wait=False):
+        node, lock = lifecycle.own_node(), settings.DMS_HOME.path("run", "node.lock")
+        if not lock_keep(lock):
             logger.info("another worker holds the node %s; this one takes over when that one ends", node.name)
             worker.app.amqp.queues.deselect(self._queue.name)
             threading.Thread(
@@ -74,8 +76,8 @@ class NodeWorker(bootsteps.StartStopStep):
             lifecycle.begin(node)
         return True
 
-    def _follow(self, worker: Any, node: Node, lock: HomeLock) -> None:
-        lock.take(wait=True)
+    def _follow(self, worker: Any, node: Node, lock: Path) -> None:
+        lock_keep(lock, wait=True)
         while self._held is None and not STOPPING.is_set():
             try:
                 if self._hold(node):
@@ -107,7 +109,7 @@ class BeatWatch(bootsteps.StartStopStep):
 
     def start(self, consumer: Any) -> None:
         self._timer = consumer.timer.call_repeatedly(
-            NUMBERS.beat_lease_s, self._look, (consumer.controller.beat,)
+            NUMBERS.beat_look_s, self._look, (consumer.controller.beat,)
         )
 
     def stop(self, consumer: Any) -> None:
@@ -115,24 +117,15 @@ class BeatWatch(bootsteps.StartStopStep):
         if self._timer is not None:
             self._timer.cancel()
 
-    def _look(self, beat: Any) -> None:
+    def _look(self, beat: BaseProcess) -> None:
         if not beat.is_alive() and not STOPPING.is_set():
-            logger.error("the beat of this worker has ended: stopping, to be started again")
+            logger.error("beat has ended with exit code %s: stopping, to be started again", beat.exitcode)
             os.kill(os.getpid(), signal.SIGTERM)
 
 
 @worker_ready.connect
-def consuming(sender: Any, **_: Any) -> None:
+def consuming(**_: Any) -> None:
     """Follow the node's logging settings. Under a supervisor, write the pid to the file in which it expects it."""
     logger_settings.start()
     if file := os.environ.get("DMS_ALIVE_FILE"):
         Path(file).write_text(f"{os.getpid()}\n")
-        if beat := sender.controller.beat:
-            sender.timer.call_repeatedly(NUMBERS.beat_look_s, _end_with, (beat,))
-
-
-def _end_with(beat: BaseProcess) -> None:
-    """Stop if the worker's beat has ended. Celery does not start it again, but the supervisor starts the worker."""
-    if not beat.is_alive() and not STOPPING.is_set():
-        logger.error("beat has ended with exit code %s: stopping", beat.exitcode)
-        os.kill(os.getpid(), signal.SIGTERM)

@@ -24,7 +24,7 @@ from deployments.nodes.services import loss
 from deployments.nodes.services.loss import node_beat
 from node.models import Node
 from node.selectors import host_node
-from node.wake import wake
+from node.wake import node_queue, wake
 from node.workers.rules import on_worker_node
 from node.workers.services import leave
 from workers.allocation import reconciliation
@@ -76,7 +76,7 @@ def _alive(node: Node, *, starting: bool) -> None:
     if back:
         reconciliation.unwanted_remove(node)
         # Another thread notes which executions have ended meanwhile, so that the next heartbeat does not wait.
-        wake(COMPARE, queue=f"executor.{node.pk}")
+        wake(COMPARE, queue=node_queue(node.pk))
 
 
 def beat(node: Node, stop: threading.Event) -> None:

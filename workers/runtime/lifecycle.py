@@ -16,7 +16,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import drop_leases
 from node.machine.services.hardware import WORKER_STARTED, node_event
 from node.models import Node
-from node.wake import send
+from node.wake import node_queue, send
 from node.workers.rules import on_worker_node
 from node.workers.stopping import STOPPING
 from workers.allocation import reconciliation
@@ -35,7 +35,7 @@ logger = logging.getLogger(__name__)
 
 def _watch(executor: Executor, node: Node) -> None:
     def ended(execution_id: str) -> None:
-        send(collect.name, execution_id, queue=f"executor.{node.pk}")
+        send(collect.name, execution_id, queue=node_queue(node.pk))
 
     while not STOPPING.is_set():
         try:
@@ -124,7 +124,7 @@ def begin(node: Node) -> None:
     with reconciliation.guarded("noting the start of", node.name):
         node_event(node, WORKER_STARTED, "worker started")
     close_old_connections()
-    send(take_over.name, queue=f"executor.{node.pk}")
+    send(take_over.name, queue=node_queue(node.pk))
 
 
 def end(node: Node) -> None:

@@ -22,9 +22,9 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from node.models import PeriodicTask
-from node.wake import send
+from node.wake import node_of, node_queue, send
 from workers.runtime.queues import consumed
-from workers.runtime.schedule import EACH_NODE, node_of, node_queue
+from workers.runtime.schedule import EACH_NODE
 
 KEY: Final = ("name", "queue")
 # When this process last wrote a run of a task, and with which error.

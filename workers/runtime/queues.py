@@ -10,12 +10,11 @@ from celery import Celery
 from kombu import Exchange, Queue
 
 from capabilities.rules.refusal import Refusal
+from node.wake import EXECUTOR, NETWORK, node_queue
 from node.workers.rules import on_worker_node
 
 logger = logging.getLogger(__name__)
-OF_THE_SITE = ("orchestrator", "network", "monitor")
-# In `-Q` and `-X` this name stands for the queue of the home's node.
-OF_THE_NODE = "executor"
+OF_THE_SITE = ("orchestrator", NETWORK, "monitor")
 
 
 def offer(app: Celery, node_id: UUID, asked: Collection[str]) -> None:
@@ -23,18 +22,18 @@ def offer(app: Celery, node_id: UUID, asked: Collection[str]) -> None:
 
     A worker node has only its own queue, because the tasks of the site need the host node's key.
     """
-    own = f"{OF_THE_NODE}.{node_id}"
+    own = node_queue(node_id)
     site = () if on_worker_node() else OF_THE_SITE
-    known = f"the queues of this node are {', '.join([*site, OF_THE_NODE])}"
-    for name in sorted({*asked} - {*site, own, OF_THE_NODE}):
-        if name in OF_THE_SITE or name.startswith(f"{OF_THE_NODE}."):
+    known = f"the queues of this node are {', '.join([*site, EXECUTOR])}"
+    for name in sorted({*asked} - {*site, own, EXECUTOR}):
+        if name in OF_THE_SITE or name.startswith(f"{EXECUTOR}."):
             raise Refusal("bad_queue", f"the queue {name} belongs to another node", hint=known)
         logger.warning("the site sends no tasks to the queue %s; %s", name, known)
     queues = app.amqp.queues
     queues.deselect(list(OF_THE_SITE))
     for name in site:
         queues.select_add(Queue(name, Exchange(name), name))
-    queues.select_add(Queue(own, Exchange(own), own, alias=OF_THE_NODE))
+    queues.select_add(Queue(own, Exchange(own), own, alias=EXECUTOR))
 
 
 def consumed(app: Celery) -> Collection[str]:

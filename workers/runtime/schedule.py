@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from typing import Final, TypedDict
-from uuid import UUID
 
 from capabilities.rules.numbers import NUMBERS
 
@@ -22,19 +21,6 @@ class Entry(TypedDict):
 def every(task: str, seconds: float, queue: str) -> Entry:
     """Return an entry that sends `task` to `queue` every `seconds`. A message expires when the next one is due."""
     return {"task": task, "schedule": seconds, "options": {"queue": queue, "expires": seconds}}
-
-
-def node_queue(node_id: UUID) -> str:
-    """Return the queue of a node."""
-    return f"executor.{node_id}"
-
-
-def node_of(queue: str) -> UUID | None:
-    """Return the node whose queue this is; None for any other queue."""
-    try:
-        return UUID(queue.removeprefix("executor."))
-    except ValueError:
-        return None
 
 
 # These need the host node's key, or must run only once for all nodes.

@@ -34,6 +34,7 @@ from deployments.secret.services import (
 from node.models import Peer
 from node.peers.services.sending import ask, of_peer
 from node.selectors import host_node
+from node.wake import node_queue
 from node.workers.rules import on_worker_node
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.remote.nodes.pipes import Broken, Heartbeat, Pipe
@@ -108,7 +109,7 @@ def _from_host(allocation: Allocation) -> Values:
         current_app.send_task(
             GIVE,
             args=[name, allocation.pk],
-            queue=f"executor.{host_node().pk}",
+            queue=node_queue(host_node().pk),
             ignore_result=True,
             retry=False,
             expires=NUMBERS.elsewhere_answer_s,

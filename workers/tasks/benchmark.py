@@ -16,7 +16,7 @@ def measure(pk: int) -> None:
     benchmark.measure(pk)
 
 
-@shared_task(name="workers.tasks.benchmark.sweep")
+@shared_task
 @alone
 def sweep() -> None:
     """Run a benchmark whose wake-up was lost, or that is due because the hardware has changed."""

@@ -15,6 +15,7 @@ from node.machine.services.hardware import record_facts, record_sample
 from node.models import Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
+from node.wake import node_queue
 from workers.allocation import reconciliation
 from workers.allocation import services as run
 from workers.allocation.terminals import clear_up
@@ -53,7 +54,7 @@ def collect(execution_id: str) -> None:
 
 def take_up(node: Node) -> None:
     """Advance the deployments that can proceed, and send a task for each allocation that waits for this node."""
-    here = f"executor.{node.pk}"
+    here = node_queue(node.pk)
     reconciliation.take_up(
         node,
         start=lambda allocation_id: send_once(start.name, allocation_id, queue=here),

@@ -7,6 +7,7 @@ from celery import shared_task
 from deployments.models import VmImage
 from node.models import Image
 from node.selectors import local_node
+from node.wake import node_queue
 from node.workers.rules import on_worker_node
 from workers.allocation import reconciliation
 from workers.image import cleaning, named
@@ -25,7 +26,7 @@ def look() -> None:
         cleaning.turn(node)
         if not on_worker_node():
             for key in VmImage.objects.filter(state=VmImage.State.FETCHING).values_list("pk", flat=True):
-                send_once(download.name, key, queue=f"executor.{node.pk}")
+                send_once(download.name, key, queue=node_queue(node.pk))
 
 
 @shared_task(name=cleaning.PULL)

@@ -14,7 +14,7 @@ from workers.probes.geoip import VARIABLE, database, place_of
 from workers.runtime.alone import alone
 
 
-@shared_task(name="workers.tasks.locating.locate")
+@shared_task
 @alone
 def locate() -> None:
     """Look up where this machine is, if enough peers agree on its address, and store the result."""

@@ -24,7 +24,7 @@ from workers.runtime.alone import alone
 logger = logging.getLogger(__name__)
 
 
-@shared_task(name="workers.tasks.monitor.sample")
+@shared_task
 @alone
 def sample() -> None:
     """Measure the hardware of this worker's machine, and its use."""
@@ -36,7 +36,7 @@ def sample() -> None:
     hardware.record_sample(node)
 
 
-@shared_task(name="workers.tasks.monitor.expire_commitments")
+@shared_task
 @alone
 def expire_commitments() -> None:
     """Release the commits that have expired."""
@@ -45,7 +45,7 @@ def expire_commitments() -> None:
         logger.info("%d commits have expired", gone)
 
 
-@shared_task(name="workers.tasks.monitor.nodes")
+@shared_task
 @alone
 def nodes() -> None:
     """Find the nodes that are lost, and advance the deployments that must redeploy because of them."""
@@ -56,14 +56,14 @@ def nodes() -> None:
             deployment_advance(deployment_id)
 
 
-@shared_task(name="workers.tasks.monitor.seal_audit")
+@shared_task
 @alone
 def seal_audit() -> None:
     """Seal the entries that were written to the audit log since the last seal."""
     seal_next()
 
 
-@shared_task(name="workers.tasks.monitor.grants")
+@shared_task
 @alone
 def grants() -> None:
     """Announce on the node's timeline each grant that expires soon, once."""
@@ -73,14 +73,14 @@ def grants() -> None:
         hardware.node_event(node, "grant", text, token=row.pk)
 
 
-@shared_task(name="workers.tasks.monitor.retention")
+@shared_task
 @alone
 def retention() -> None:
     """Delete the expired rows of every table."""
     sweep(timezone.now())
 
 
-@shared_task(name="workers.tasks.monitor.purge_nonces")
+@shared_task
 @alone
 def purge_nonces() -> None:
     """Delete the nonces of expired envelopes."""

@@ -41,7 +41,7 @@ def greet() -> None:
     _for_each(Peer.objects.filter(blocked_at=None).order_by("pk"), hello.GREET_BACK)
 
 
-@shared_task(name="workers.tasks.peers.announce")
+@shared_task
 @alone
 def announce() -> None:
     """Say hello to all sites by gossip, if this site has a libp2p host."""

@@ -135,7 +135,7 @@ def report(deployment_id: str) -> None:
         pass
 
 
-@shared_task(name="workers.tasks.sites.sweep")
+@shared_task
 @alone
 def sweep() -> None:
     """Do what a lost wake-up has left undone: open bidding rounds, due messages to shares, and due reports of jobs."""

@@ -25,14 +25,14 @@ def watch() -> ExternalContainerWatch:
     return ExternalContainerWatch(local_node())
 
 
-@shared_task(name="workers.tasks.stats.sample")
+@shared_task
 @alone
 def sample() -> None:
     """Sample what this node's allocations use."""
     sampler().turn()
 
 
-@shared_task(name="workers.tasks.stats.idle")
+@shared_task
 @alone
 def idle() -> None:
     """Look for allocations that leave their GPUs idle."""

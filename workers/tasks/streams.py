@@ -35,7 +35,7 @@ def keep_results(allocation_id: str) -> None:
     remote_results.fetch_if_due(allocation_id)
 
 
-@shared_task(name="workers.tasks.streams.logs")
+@shared_task
 @alone
 def logs() -> None:
     """Store the logs and results whose wake-up was lost, or that were unavailable when the allocation ended."""
@@ -46,7 +46,7 @@ def logs() -> None:
         send_once(KEEP_RESULTS, key, queue=NETWORK)
 
 
-@shared_task(name="workers.tasks.streams.sample")
+@shared_task
 @alone
 def sample() -> None:
     """Ask other sites what the allocations of this site use there."""

@@ -49,7 +49,7 @@ def compare(did: str) -> None:
         with_site(peer, _compare)
 
 
-@shared_task(name="workers.tasks.volumes.known")
+@shared_task
 @alone
 def known() -> None:
     """Compare the volumes with the sites that are known to have some, or that run something."""
@@ -57,7 +57,7 @@ def known() -> None:
     _with(Peer.objects.filter(Q(did__in=Volume.objects.values("node__site")) | Q(did__in=running)))
 
 
-@shared_task(name="workers.tasks.volumes.search")
+@shared_task
 @alone
 def search() -> None:
     """Ask the other sites that have ever bid: this one may have been restored from a backup, or upgraded."""

@@ -37,6 +37,7 @@ from node.volume.services import (
     volumes_set_aside,
     volumes_settle,
 )
+from node.wake import node_queue
 from workers.executors.base import ExecutorError, Mount
 from workers.executors.registry import executors
 from workers.runtime.pool import send_once
@@ -76,7 +77,7 @@ class Sizes:
         looked_at = timezone.now()
         volumes_found(node, found_folders(root), looked_at)
         for row in Volume.objects.filter(node=node, delete_wanted=True):
-            send_once(REMOVE, row.pk, queue=f"executor.{node.pk}")
+            send_once(REMOVE, row.pk, queue=node_queue(node.pk))
         _settle_ended(node)
         now = timezone.now()
         idle, busy = (timedelta(seconds=pause) for pause in (NUMBERS.volume_idle_s, NUMBERS.disk_check_s / 2))
@@ -84,7 +85,7 @@ class Sizes:
             if self._due.get(row.pk, 0.0) > time.monotonic():
                 continue
             if row.pk in self._slow or not self.measure(row, within_s=NUMBERS.volume_walk_s):
-                send_once(MEASURE, row.pk, queue=f"executor.{node.pk}")
+                send_once(MEASURE, row.pk, queue=node_queue(node.pk))
 
     def measure(self, row: Volume, within_s: float = float("inf")) -> bool:
         """Measure a volume and store the result; False when that takes longer than `within_s`."""

@@ -7,8 +7,7 @@ from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.lifecycle import STOP
-from deployments.allocation.services.recovery import START
+from deployments.allocation.services.recovery import START, STOP
 from deployments.ensemble.model import SHARED_NETWORK
 from deployments.models import Allocation, Deployment
 from deployments.placement.services.negotiation import allocations_delete
@@ -18,7 +17,7 @@ from deployments.services.start import allocations_again, deployment_start
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import announce, move, record
 from node.peers.rules.delivery import Unreachable
-from node.wake import wake
+from node.wake import node_queue, wake
 
 # If a message fails at one of these steps, the other site has certainly not received it.
 NOT_ARRIVED = ("address", "resolve", "connect", "tls", "clock")
@@ -91,7 +90,7 @@ def _change(allocation: Allocation, *, restart: bool, actor: str, name: str) -> 
         rows = Allocation.objects.filter(pk=row.pk)
         if not restart:
             rows.update(stop_wanted=True, restart_why="")
-            wake(STOP, row.pk, queue=f"executor.{row.node_id}")
+            wake(STOP, row.pk, queue=node_queue(row.node_id))
         elif row.status == Allocation.Status.RUNNING:
             # Allocations that share its network lose that, and restart with it.
             shared = Allocation.objects.filter(
@@ -102,10 +101,10 @@ def _change(allocation: Allocation, *, restart: bool, actor: str, name: str) -> 
             both = [row.pk, *shared.values_list("pk", flat=True)]
             Allocation.objects.filter(pk__in=both).update(stop_wanted=True, restart_why=why)
             for key in both:
-                wake(STOP, key, queue=f"executor.{row.node_id}")
+                wake(STOP, key, queue=node_queue(row.node_id))
         else:
             rows.update(restart_at=timezone.now())
-            wake(START, row.pk, queue=f"executor.{row.node_id}")
+            wake(START, row.pk, queue=node_queue(row.node_id))
         _note(deployment, row, restart=restart, actor=actor, name=name)
         announce(deployment, [row.node_id])
 

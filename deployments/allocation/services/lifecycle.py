@@ -24,6 +24,7 @@ from deployments.allocation.rules.health import IMAGE_CHECK
 from deployments.allocation.services.health import first_health
 from deployments.allocation.services.recovery import (
     START,
+    STOP,
     attempt_ended,
     attempt_started,
     attempts_open,
@@ -40,12 +41,11 @@ from deployments.rules import states
 from deployments.services.timeline import announce, record
 from node.machine.services.ledger import allocate, release
 from node.models import DOCUMENTS as NODE_DOCUMENTS
-from node.wake import wake
+from node.wake import node_queue, wake
 from node.workers.claims import free_abandoned, take, unclaimed
 from node.workers.rules import on_worker_node
 from node.workers.stopping import Interrupted, leave_if_stopping
 
-STOP = "workers.tasks.execute.stop"
 Status = Allocation.Status
 KILLED = "killed"
 EXPOSED_MAX = 30  # ports; some images name a whole range
@@ -73,7 +73,7 @@ def ask_start(deployment: Deployment, allocations: Iterable[Allocation]) -> None
             start_wanted=True, attempt=allocation.attempt, execution_id=allocation.execution_id
         ):
             asked.append(allocation)
-        wake(START, allocation.pk, queue=f"executor.{allocation.node_id}")
+        wake(START, allocation.pk, queue=node_queue(allocation.node_id))
     attempts_open(asked)
     announce(deployment)
 
@@ -280,7 +280,7 @@ def allocations_stop(allocations: Iterable[Allocation]) -> None:
     """
     for allocation in allocations:
         if Allocation.objects.filter(pk=allocation.pk, stop_wanted=False).update(stop_wanted=True):
-            wake(STOP, allocation.pk, queue=f"executor.{allocation.node_id}")
+            wake(STOP, allocation.pk, queue=node_queue(allocation.node_id))
 
 
 def terminate_pending(deployment: Deployment) -> None:

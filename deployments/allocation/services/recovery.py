@@ -19,7 +19,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.services.timeline import record
-from node.wake import wake
+from node.wake import node_queue, wake
 
 START = "workers.tasks.execute.start"
 STOP = "workers.tasks.execute.stop"
@@ -197,7 +197,7 @@ def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, n
                 f"{other} restarts together with {row}: {explain(cause)}",
                 allocation=other,
             )
-            wake(STOP, other.pk, queue=f"executor.{other.node_id}")
+            wake(STOP, other.pk, queue=node_queue(other.node_id))
     return True
 
 
@@ -225,7 +225,7 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
     attempts_open([row], why, scope)
     # The worker is woken slightly after the pause, because it reads the clock again. If the message is lost, the sweep
     # finds the allocation.
-    wake(START, row.pk, queue=f"executor.{row.node_id}", after_s=pause_s + WAKE_AFTER_S)
+    wake(START, row.pk, queue=node_queue(row.node_id), after_s=pause_s + WAKE_AFTER_S)
 
 
 def group_goes_on(deployment_id: str) -> None:
@@ -235,7 +235,7 @@ def group_goes_on(deployment_id: str) -> None:
     starts = waiting.filter(start_wanted=True, stop_wanted=False, status=Status.PENDING)
     for task, rows in ((STOP, stops), (START, starts)):
         for key, node_id in rows.order_by("level", "pk").values_list("pk", "node_id"):
-            wake(task, key, queue=f"executor.{node_id}")
+            wake(task, key, queue=node_queue(node_id))
 
 
 def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str) -> None:

@@ -21,7 +21,7 @@ from deployments.models import DOCUMENTS, Allocation, AllocationAttempt, Deploym
 from deployments.rules import states
 from deployments.services.timeline import announce
 from node.pages.rules.formats import count
-from node.wake import wake
+from node.wake import node_queue, wake
 
 SETTLE = "workers.tasks.execute.settle"
 # The worker is woken slightly later than the time that it checks, because it reads the clock again.
@@ -32,7 +32,7 @@ Status = Allocation.Status
 def settle_soon(deployment_id: str, node_id: UUID, early_ends: int = 0) -> None:
     """Wake the node's worker when a started allocation may count as up."""
     after_s = NUMBERS.allocation_up_again_s if early_ends else NUMBERS.allocation_up_s
-    wake(SETTLE, deployment_id, queue=f"executor.{node_id}", after_s=after_s + WAKE_AFTER_S)
+    wake(SETTLE, deployment_id, queue=node_queue(node_id), after_s=after_s + WAKE_AFTER_S)
 
 
 def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:

@@ -13,7 +13,7 @@ from typing import Any
 
 from django.db import transaction
 
-from deployments.allocation.services.lifecycle import STOP
+from deployments.allocation.services.recovery import STOP
 from deployments.models import Allocation, Deployment, Job
 from deployments.placement.services.negotiation import allocations_delete
 from deployments.remote.services.ended_jobs import job_end
@@ -22,7 +22,7 @@ from deployments.selectors import in_phase
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import GUEST_HOURS, closes_at
 from node.models import Node
-from node.wake import wake
+from node.wake import node_queue, wake
 
 Status = Allocation.Status
 NOTICE = "guest_hours"
@@ -80,7 +80,7 @@ def _ask_to_stop(deployment: Deployment, node: Node, now: datetime) -> int:
         rows.update(stop_wanted=True, moves=True, restart_why="")
         record(locked, "recovery", f"{why}: {', '.join(names)} stops, and goes on elsewhere or later")
         for key in keys:
-            wake(STOP, key, queue=f"executor.{node.pk}")
+            wake(STOP, key, queue=node_queue(node.pk))
         announce(locked, [node.pk])
     return 1
 

@@ -33,7 +33,7 @@ from node.models import Node, Onboarding, PortReservation, Reservation
 from node.pages.live import changed
 from node.selectors import amount_of
 from node.volume.services import volumes_bytes, volumes_settle
-from node.wake import wake
+from node.wake import node_queue, wake
 from node.workers.selectors import away_reasons
 
 __all__ = [
@@ -155,7 +155,7 @@ def commit(
             view = _view(node, row, usage, now, making_room=True, lines=here)
             granted |= _grant(node, rest, view, _headroom(view, measured), deployment_id, owner, expires_at)
             if sum(item.resources.disk_bytes for item in rest) > view.free.disk_bytes - view.spare_bytes:
-                wake(IMAGES, queue=f"executor.{node.pk}")  # it deletes unused images
+                wake(IMAGES, queue=node_queue(node.pk))  # it deletes unused images
         changed(f"node.{node.pk}")
     return granted
 

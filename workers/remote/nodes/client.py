@@ -22,6 +22,7 @@ from deployments.logs.rules.text import broken
 from deployments.models import Allocation
 from deployments.outside import Command, Part, Unopened
 from node.models import Node
+from node.wake import node_queue
 from node.workers.rules import is_here
 from node.workers.selectors import away_reasons
 from workers.remote.nodes.pipes import Broken, Heartbeat, Pipe
@@ -52,7 +53,7 @@ def ask_node(node: Node, task: str, pipe: str, *arguments: Any) -> None:
         current_app.send_task(
             task,
             args=[pipe, *arguments],
-            queue=f"executor.{node.pk}",
+            queue=node_queue(node.pk),
             ignore_result=True,
             retry=False,
             expires=NUMBERS.elsewhere_answer_s,

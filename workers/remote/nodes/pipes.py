@@ -12,8 +12,8 @@ from collections.abc import Callable
 from functools import cache
 
 import redis
-from django.conf import settings
 
+from node.broker import broker
 from node.workers.stopping import leave_if_stopping, pause
 
 PREFIX = "dms-pipe"
@@ -34,7 +34,7 @@ class Broken(Exception):
 def client() -> redis.Redis:
     """Return the Redis client of this process."""
     # A blocking read lasts WAIT_S. Redis is gone when it has not answered long after that.
-    return redis.Redis.from_url(settings.REDIS_URL, socket_timeout=WAIT_S + 5.0, socket_connect_timeout=2.0)
+    return broker(WAIT_S + 5.0)
 
 
 class Pipe:

@@ -19,8 +19,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services import control
 from deployments.allocation.services.health import checked_on, health_note
-from deployments.allocation.services.lifecycle import STOP, drop_leases
-from deployments.allocation.services.recovery import START
+from deployments.allocation.services.lifecycle import drop_leases
+from deployments.allocation.services.recovery import START, STOP
 from deployments.allocation.services.uptime import SETTLE
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.freed_resources import RESOURCES_FREED, resources_freed

@@ -1,0 +1,14 @@
+"""Clients of the site's Redis, for what is neither a task nor in the cache."""
+
+from __future__ import annotations
+
+from django.conf import settings
+from redis import Redis
+
+CONNECT_S = 2.0
+
+
+def broker(timeout_s: float) -> Redis:
+    """Return a new client, which waits `timeout_s` for an answer."""
+    connect_s = min(timeout_s, CONNECT_S)
+    return Redis.from_url(settings.REDIS_URL, socket_timeout=timeout_s, socket_connect_timeout=connect_s)
