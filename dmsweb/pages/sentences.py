@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 TEXT_MAX: Final = 80
-DID_END: Final = 12
 
 
 @dataclass(frozen=True, slots=True)

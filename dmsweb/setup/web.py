@@ -128,7 +128,11 @@ def _site_join() -> Refusal | None:
 
 
 def _adopt(bind: str, port: int) -> None:
-    """Complete the settings, before the first request, with what `./dms up` tells its processes in advance."""
+    """Complete the settings, before the first request, with what `./dms up` tells its processes in advance.
+
+    Django advises against changing settings, but has no other way here. Plain uvicorn shows its address only after they
+    are loaded, and without the port two sites on one host would share their cookies. Each request reads them anew.
+    """
     if bind not in ("0.0.0.0", "::"):
         settings.ALLOWED_HOSTS.append(f"[{bind}]" if ":" in bind else bind)
     # Web processes behind one proxy have different ports, and must have the same cookies.

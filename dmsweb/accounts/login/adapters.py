@@ -49,7 +49,7 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
     def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
         """Count the attempt for its account. The library counts for each Host header, whose port the client chooses."""
         anywhere = copy(request)
-        anywhere.get_host = lambda: ""  # type: ignore[method-assign]
+        anywhere.META = {**request.META, "HTTP_HOST": "localhost"}
         super().pre_authenticate(anywhere, **credentials)
 
     def is_safe_url(self, url: str | None) -> bool:
