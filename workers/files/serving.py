@@ -30,7 +30,7 @@ def serve(name: str, allocation_id: str, digest: str, parts: list[str]) -> None:
             alive.give()
             done.wait(RENEW_S)
 
-    threading.Thread(target=beat, daemon=True).start()
+    threading.Thread(target=beat, name="pipe-alive", daemon=True).start()
     try:
         with suppress(Broken):
             try:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import time
 from collections.abc import Callable
-from contextlib import ExitStack
-from typing import ParamSpec
+from contextlib import ExitStack, suppress
+from typing import Final, ParamSpec
 
 from celery import current_task
 from django.conf import settings
@@ -17,6 +18,12 @@ from django.conf import settings
 from node.workers.locks import locked_if_free
 
 P = ParamSpec("P")
+LEFT_OVER_S: Final = 24 * 3600
+
+
+def sent_by_beat() -> bool:
+    """Say whether this thread runs a task that beat has sent."""
+    return bool(current_task and (current_task.request.headers or {}).get("celery_beat_task"))
 
 
 def alone(work: Callable[P, None]) -> Callable[P, None]:
@@ -31,7 +38,7 @@ def alone(work: Callable[P, None]) -> Callable[P, None]:
         digest = hashlib.sha256(repr((args, kwargs)).encode()).hexdigest()[:32]
         lock = settings.DMS_HOME.path("run", "tasks", f"{work.__module__}.{work.__name__}.{digest}")
         wanted = lock.with_name(f"{lock.name}.wanted")
-        woken = not (current_task and (current_task.request.headers or {}).get("celery_beat_task"))
+        woken = not sent_by_beat()
         while True:
             with ExitStack() as held:
                 try:
@@ -51,3 +58,12 @@ def alone(work: Callable[P, None]) -> Callable[P, None]:
             woken = False
 
     return turn
+
+
+def leftovers_remove() -> None:
+    """Delete the files of runs that were killed or failed, and whose arguments have not come again."""
+    for path in settings.DMS_HOME.path("run", "tasks").glob("*"):
+        with suppress(FileNotFoundError):
+            if path.stat().st_mtime < time.time() - LEFT_OVER_S:
+                with locked_if_free(path):
+                    pass

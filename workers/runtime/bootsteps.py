@@ -6,6 +6,7 @@ import logging
 import os
 import signal
 import threading
+from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any
@@ -14,7 +15,7 @@ from celery import bootsteps
 from celery.signals import worker_ready
 from django.conf import settings
 from django.db import Error as DatabaseFault
-from django.db import close_old_connections, connections
+from django.db import close_old_connections
 
 from capabilities.rules.numbers import NUMBERS
 from node.logger import services as logger_settings
@@ -26,6 +27,7 @@ from workers.runtime import lifecycle
 from workers.runtime.periodic import sweeps_send
 from workers.runtime.queues import consumed
 from workers.runtime.shutdown import stop_soon
+from workers.runtime.threads import in_thread
 
 logger = logging.getLogger(__name__)
 
@@ -53,9 +55,7 @@ class NodeWorker(bootsteps.StartStopStep):
         if not lock_keep(lock):
             logger.info("another worker holds the node %s; this one takes over when that one ends", node.name)
             worker.app.amqp.queues.deselect(self._queue.name)
-            threading.Thread(
-                target=self._follow, args=(worker, node, lock), name="standby", daemon=True
-            ).start()
+            in_thread("standby", partial(self._follow, worker, node, lock))
         elif not self._hold(node):
             raise SystemExit(1)
 
@@ -78,19 +78,23 @@ class NodeWorker(bootsteps.StartStopStep):
 
     def _follow(self, worker: Any, node: Node, lock: Path) -> None:
         lock_keep(lock, wait=True)
-        while self._held is None and not STOPPING.is_set():
-            try:
-                if self._hold(node):
+        try:
+            while not STOPPING.is_set():
+                try:
+                    if not self._hold(node):
+                        break
                     self._consume(worker)
                     logger.info("this worker has taken over the node %s", node.name)
-                elif not STOPPING.is_set():
-                    os.kill(os.getpid(), signal.SIGTERM)
-                    break
-            except DatabaseFault as fault:
-                logger.warning("taking over the node failed, trying again: %s", fault)
-                close_old_connections()
-                STOPPING.wait(1.0)
-        connections.close_all()
+                    return
+                except DatabaseFault as fault:
+                    logger.warning("taking over the node failed, trying again: %s", fault)
+                    close_old_connections()
+                    STOPPING.wait(1.0)
+        except Exception:
+            logger.exception("this worker cannot take over the node %s", node.name)
+        # It has the lock and does not do the work. Only its end lets another worker try.
+        if not STOPPING.is_set():
+            os.kill(os.getpid(), signal.SIGTERM)
 
     def _consume(self, worker: Any) -> None:
         # The first is for the next connection to the broker, the second for the present one.

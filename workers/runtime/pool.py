@@ -15,12 +15,13 @@ from dataclasses import dataclass, field
 from typing import Any, Final, ParamSpec
 
 from celery import current_task
-from celery.signals import celeryd_after_setup
+from celery.signals import celeryd_after_setup, task_postrun
 from django.db.models import Model, QuerySet
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.supplies import Holder, Holdings, part
 from node.wake import send
+from workers.runtime.alone import sent_by_beat
 
 P = ParamSpec("P")
 SPARE_THREADS: Final = 2
@@ -112,9 +113,14 @@ class Pool:
             return True
 
     def leave(self, call: Call) -> list[Call]:
-        """Free the thread of a call, and return the waiting calls that now fit, oldest first."""
+        """Free the thread of a call, and return the waiting calls that now fit."""
         with self._lock:
             self._remove(call)
+        return self.due()
+
+    def due(self) -> list[Call]:
+        """Return the waiting calls that fit, oldest first. They wait no longer."""
+        with self._lock:
             fitting = []
             for waiting in self._waiting.values():
                 if self._fits(waiting):
@@ -169,6 +175,17 @@ ASKS: Final = Part("asks", NUMBERS.peer_hellos_at_once)
 def measure(instance: Any, **_: object) -> None:
     """Note the size of the pool, which `--concurrency` may have changed."""
     POOL.size = instance.concurrency
+
+
+@task_postrun.connect
+def send_waiting(**_: object) -> None:
+    """After each periodic task, send the waiting calls that have room.
+
+    The calls before them may have gone to another worker or been lost. Then none ends here, and no sweep sends them.
+    """
+    if sent_by_beat():
+        for waiting in POOL.due():
+            waiting.send()
 
 
 def holder_in(model: type[Model], column: str = "owner_id", key: str = "pk") -> Callable[[object], Holder]:

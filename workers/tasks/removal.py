@@ -8,7 +8,7 @@ from django.utils import timezone
 from deployments.services.removal import take_away as rows_take_away
 from node.workers.rules import on_worker_node
 from workers.log.retention import folder_remove, sweep
-from workers.runtime.alone import alone
+from workers.runtime.alone import alone, leftovers_remove
 
 
 @shared_task
@@ -21,10 +21,11 @@ def take_away() -> None:
 @shared_task
 @alone
 def kept() -> None:
-    """Finish the removal of deleted deployments, and remove logs that are too old or too many.
+    """Finish the removal of deleted deployments, and remove old logs and lock files.
 
     Only the host node deletes rows. Each node finds the files of deleted deployments itself.
     """
     if not on_worker_node():
         rows_take_away(folder_remove)
     sweep(timezone.now())
+    leftovers_remove()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import threading
@@ -9,7 +10,8 @@ import threading
 import pytest
 from celery import Celery
 
-from workers.runtime.alone import alone
+from node.workers.locks import locked_if_free
+from workers.runtime.alone import alone, leftovers_remove
 
 HOLD = """
 from workers.runtime.alone import alone
@@ -72,3 +74,15 @@ def test_a_run_that_fails_blocks_no_other() -> None:
     for _ in range(2):
         with pytest.raises(LookupError):
             work()
+
+
+def test_the_files_that_a_killed_worker_has_left_go_after_a_day(settings) -> None:
+    folder = settings.DMS_HOME.path("run", "tasks")
+    with locked_if_free(folder / "runs"):
+        for name in ("killed", "killed.wanted", "new.wanted"):
+            (folder / name).touch()
+        for name in ("runs", "killed", "killed.wanted"):
+            os.utime(folder / name, (0, 0))
+        leftovers_remove()
+        left = {path.name for path in folder.iterdir()}
+    assert left & {"runs", "killed", "killed.wanted", "new.wanted"} == {"runs", "new.wanted"}

@@ -103,6 +103,17 @@ def test_a_sweep_sends_nothing_for_what_the_worker_has(worker: Worker) -> None:
     assert len(worker.turned_away) == 2
 
 
+def test_what_waits_is_sent_again_although_another_worker_got_the_calls_before_it(worker: Worker) -> None:
+    calls = [Call("hang", (f"a{number}",), QUEUE, SLOW, ("a",)) for number in range(8)]
+    running = [one for one in calls if pool.POOL.enter(one)]
+    elsewhere = [sent for one in running for sent in pool.POOL.leave(one)]
+    left = [one.args[0] for one in calls if one not in running + elsewhere]
+    assert left
+    worker.free.set()
+    wake.current_app.tasks["short"].apply(["sweep"], headers={"celery_beat_task": True})
+    wait_for(lambda: sorted(worker.ended) == [*left, "sweep"], what="the calls that waited", timeout_s=10)
+
+
 def call(kind: Part, name: object, holder: str = "") -> Call:
     return Call(kind.name, (name,), QUEUE, kind, (holder,) if holder else ())
 
