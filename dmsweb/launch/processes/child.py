@@ -66,8 +66,9 @@ class Child:
             descriptors["DMS_KEYS_FD"] = _pipe_with(json.dumps(dict(keys)).encode())
         with self.recipe.log.open("ab") as log:
             if forkable is not None and self.recipe.program:
+                name = f"dms-{self.recipe.name}"
                 self.process = forkable.start(
-                    self.recipe.program, self.recipe.environment, log.fileno(), descriptors
+                    name, self.recipe.program, self.recipe.environment, log.fileno(), descriptors
                 )
             if self.process is None:
                 self.process = self._run(log, descriptors)

@@ -1,8 +1,8 @@
 """Processes of a site that are forked from one that has loaded its code, so that they start sooner and share memory.
 
 `Forkable` is the supervisor's end, `serve` that of the loaded process. A forked process becomes the supervisor's own
-child. It differs from one started by `python -m` in where its loaded code comes from, and `ps` shows the
-command of the loaded process for it.
+child. It differs from one started by `python -m` in where its loaded code comes from. Its command line stays
+that of the loaded process, so it gets a name of its own, which `ps -e` and `top` show.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
@@ -64,13 +65,19 @@ class Forkable:
         connection.settimeout(ANSWER_S)
 
     def start(
-        self, program: Sequence[str], environment: Mapping[str, str], log: int, descriptors: Mapping[str, int]
+        self,
+        name: str,
+        program: Sequence[str],
+        environment: Mapping[str, str],
+        log: int,
+        descriptors: Mapping[str, int],
     ) -> Forked | None:
-        """Run `program`, a module and its arguments, in a fork; None when that cannot be done.
+        """Run `program`, a module and its arguments, in a fork called `name`; None when that cannot be done.
 
         `descriptors`: open files by the variables in which the program finds their numbers.
         """
         message = {
+            "name": name,
             "program": list(program),
             "environment": dict(environment),
             "variables": list(descriptors),
@@ -127,6 +134,8 @@ def _become(asked: Mapping[str, Any], files: list[int], begin: Callable[[], None
         time.sleep(0.001)
     die_with(asked["parent"])
     os.setpgid(0, 0)
+    with suppress(OSError):  # /proc may be read-only
+        Path("/proc/self/comm").write_text(asked["name"])
     log, *descriptors = files
     for number in (1, 2):
         os.dup2(log, number)

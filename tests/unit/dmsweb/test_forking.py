@@ -55,7 +55,7 @@ def started(forkable: Forkable, folder: Path):
     with (folder / "log").open("ab") as log:
         try:
             return forkable.start(
-                ["program", "--loud"], {"COLOUR": "blue"}, log.fileno(), {"WORD_FD": reader}
+                "dms-program", ["program", "--loud"], {"COLOUR": "blue"}, log.fileno(), {"WORD_FD": reader}
             )
         finally:
             os.close(reader)
@@ -69,6 +69,12 @@ def test_a_fork_runs_a_program_as_a_child_of_who_asked(forkable, tmp_path):
         assert (process.wait(), process.poll()) == (3, 3)
     lines = (tmp_path / "log").read_text().splitlines()
     assert [json.loads(line) for line in lines] == [["hello", "blue", os.getpid(), True, ["--loud"]]] * 3
+
+
+def test_a_fork_has_a_name_of_its_own(forkable, tmp_path):
+    (tmp_path / "program.py").write_text("import psutil\nprint(psutil.Process().name())\n")
+    assert started(forkable, tmp_path).wait() == 0
+    assert (tmp_path / "log").read_text() == "dms-program\n"
 
 
 def test_a_fork_that_is_asked_to_end_ends(forkable, tmp_path):
