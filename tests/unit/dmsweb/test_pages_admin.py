@@ -71,6 +71,15 @@ def test_nothing_by_which_people_log_in_is_changed_in_the_admin(people):
     assert client.post(reverse("admin:account_emailaddress_add"), {}).status_code == 403
 
 
+@pytest.mark.parametrize("page", ["/admin/", "/nodes/"])
+def test_a_machine_whose_worker_has_not_run_does_not_have_0_cores(people, page):
+    client = people.client("alice")
+    assert "not detected yet" not in client.get(page).text
+    Node.objects.update(hardware={})
+    text = client.get(page).text
+    assert "not detected yet" in text and ">0 cores" not in text
+
+
 def test_the_admin_is_for_staff(people):
     assert people.client("bob").get("/admin/").status_code == 302
 
