@@ -63,6 +63,7 @@ async def test_without_static_files_pages_name_the_command_and_rest_goes_on(sett
         page, rest = await client.get("/login/"), await client.get("/api/v1/nodes/")
     assert (page.status_code, rest.status_code) == (503, 204)
     assert "manage.py collectstatic" in page.text
+    assert "<style>" in page.text and "<link" not in page.text
 
 
 @pytest.mark.parametrize(
