@@ -15,6 +15,7 @@ from node.workers.rules import on_worker_node
 
 # Plain SQL, because the tables may be those of an earlier release.
 HOST = "SELECT name, hostname, peer_id FROM node_node ORDER BY created_at, id LIMIT 1"
+NAME = "SELECT name FROM node_node WHERE peer_id = %s"
 # The connections of a machine that has crashed stay on the server for hours, but they are silent.
 OTHERS = """
 SELECT application_name FROM pg_stat_activity
@@ -84,11 +85,13 @@ def refuse_other_home() -> None:
             status=503,
             hint=hint if shared else lost,
         )
-    key = custody.node_key()
+    ours, home = custody.node_key().public.peer_id(), settings.DMS_HOME.root
+    if ours != peer_id and (node := _name_of(ours)):
+        detail = f"{home} is the home of the worker node {node}, which has not joined the site or has left it"
+        raise Refusal("not_joined", detail, status=503, hint=f"start it once with {DMS} worker")
     if not shared:
         return
-    home = settings.DMS_HOME.root
-    if key.public.peer_id() != peer_id:
+    if ours != peer_id:
         raise Refusal("other_home", f"{whose}, and {home} has another key", status=503, hint=ONE_HOME)
     if _original_runs():
         detail = f"{whose}, which runs with another home; {home} is a copy of it"
@@ -103,6 +106,12 @@ def _host() -> tuple[str, str, str] | None:
     except Error:
         return None
     return found
+
+
+def _name_of(peer_id: str) -> str | None:
+    with connection.cursor() as cursor:
+        cursor.execute(NAME, [peer_id])
+        return next((str(name) for (name,) in cursor.fetchall()), None)
 
 
 def _original_runs() -> bool:

@@ -12,12 +12,10 @@ from django.db import Error as DatabaseFault
 from django.db import connections
 
 from capabilities.rules.garbage_collection import settled
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.setup.completeness import refuse_incomplete
 from dmsweb.setup.entering import site_enter
-from node.selectors import host_node
 from node.workers.rules import on_worker_node
 from workers.runtime import lifecycle, queues
 from workers.runtime.heartbeat import RELEASE_VARIABLE
@@ -32,12 +30,6 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         if not on_worker_node():
             refuse_incomplete()
         node = lifecycle.own_node()
-        if not on_worker_node() and node != host_node():
-            raise Refusal(
-                "not_joined",
-                f"this is the home of the worker node {node.name}, which has not joined the site or has left it",
-                hint=f"start it once with {DMS} worker",
-            )
         queues.offer(app, node.pk, asked=options.get("queues") or ())
         site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:

@@ -23,6 +23,11 @@ from dmsweb.accounts.roles import role_of
 (one,) = User.objects.all()
 print(one, is_root(one.identity), role_of(one.identity), bool(one.identity.sealed_key), one.auth_token_set.count())
 """
+JOIN = """
+from capabilities.key import custody
+from dmsweb.setup.steps import node_row
+node_row(custody.node_key(), "two")
+"""
 LAST = "SELECT COUNT(*) FROM django_migrations WHERE app = 'accounts' AND name LIKE '0008%'"
 
 
@@ -79,6 +84,8 @@ def test_another_home_is_refused_and_a_moved_one_is_not(stock, tmp_path, postgre
     assert "share one home" in empty.manage("migrate", code=1)
     Stock(foreign.home).manage("migrate")
     assert "has another key" in foreign.manage("migrate", code=1)
+    foreign.manage("shell", "-c", JOIN)
+    assert "the home of the worker node two, which has not joined" in foreign.manage("migrate", code=1)
     shutil.copytree(stock.home, copy.home)
     with psycopg.connect(postgres_spare_url, **client_name(Home(stock.home))):
         assert "is a copy of it" in copy.manage("migrate", code=1)
