@@ -14,6 +14,7 @@ from django.conf import settings
 from capabilities.rules.numbers import NUMBERS
 from dmsweb.home import Home
 from dmsweb.launch import shared
+from workers.runtime.queues import OF_THE_SITE
 from workers.runtime.schedule import BEAT_SCHEDULE
 
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
@@ -28,6 +29,8 @@ app.conf.update(
     task_ignore_result=True,
     task_acks_late=False,
     task_default_queue="orchestrator",
+    # `celery purge` empties only the queues that are named here.
+    task_queues={name: {"exchange": name, "routing_key": name} for name in OF_THE_SITE},
     task_create_missing_queues=True,
     # Tasks mostly wait for Docker, Redis and the database, and threads share one copy of Django.
     worker_pool="threads",

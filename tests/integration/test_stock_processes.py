@@ -19,6 +19,7 @@ from dmsweb.launch.report import StartFault
 from tests.support.migrated import tables_give
 from tests.support.services import free_port, wait_for
 from tests.support.stock import Stock, ending, interrupt
+from workers.runtime.queues import OF_THE_SITE
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -174,6 +175,15 @@ def test_down_stops_uvicorn_with_all_its_workers(stock):
     assert get(stock, "/readyz").status_code == 200
     stock.site.cli("down")
     assert web.wait(60) == 0
+
+
+def test_purge_empties_all_queues_of_the_site(stock, redis_url):
+    stock.settings["REDIS_URL"] = redis_url
+    with redis.Redis.from_url(redis_url) as client:
+        for queue in OF_THE_SITE:
+            client.lpush(queue, "{}")
+        assert stock.start("celery -A dmsweb purge -f").wait(240) == 0
+        assert client.exists(*OF_THE_SITE) == 0
 
 
 def refusal_of(stock: Stock, line: str) -> str:

@@ -32,7 +32,7 @@ def offer(app: Celery, node_id: UUID, asked: Collection[str]) -> None:
     queues = app.amqp.queues
     queues.deselect(list(OF_THE_SITE))
     for name in site:
-        queues.select_add(Queue(name, Exchange(name), name))
+        queues.select_add(queues[name])
     queues.select_add(Queue(own, Exchange(own), own, alias=EXECUTOR))
 
 
