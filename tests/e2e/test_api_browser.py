@@ -65,3 +65,11 @@ def test_the_reference_has_topics_and_sends_requests_with_the_session(window: Vi
     page.get_by_role("button", name="Try it out").click()
     page.get_by_role("button", name="Execute").click()
     expect(page.locator(".live-responses-table")).to_contain_text('"Tokens"')
+
+
+def test_the_topics_of_the_reference_are_readable_on_a_phone(window: Visitor) -> None:
+    page = window.open("/api/docs/")
+    page.set_viewport_size({"width": 390, "height": 800})
+    descriptions = page.locator(".opblock-tag > small")
+    expect(descriptions.first).to_be_visible()
+    assert min(descriptions.evaluate_all("all => all.map(one => one.offsetWidth)")) > 250
