@@ -11,9 +11,10 @@ from django.db import connections
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.launch.keeper import broker_ensure
-from dmsweb.launch.processes import members
+from dmsweb.launch.processes import members, table
 from dmsweb.launch.report import StartFault
 from dmsweb.setup.completeness import refuse_incomplete
+from node.models import Node
 
 
 def site_enter(name: str) -> Path | None:
@@ -29,6 +30,14 @@ def site_enter(name: str) -> Path | None:
     except StartFault as fault:
         raise Refusal("no_broker", fault.detail, status=503, hint=fault.hint) from None
     return record
+
+
+def identity_note(node: Node) -> None:
+    """Tell `./dms status`, which opens no database, whose home this is. A restored home does not know it."""
+    path = settings.DMS_HOME.path("run", "last.json")
+    last = table.read_json(path)
+    if (noted := last | {"did": node.identity.did, "peer_id": node.peer_id}) != last:
+        table.write_json(path, noted)
 
 
 def beat_enter() -> None:

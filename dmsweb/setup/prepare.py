@@ -48,8 +48,8 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
     from dmsweb.accounts.roles import roles_ensure
     from dmsweb.database.record import note
     from dmsweb.database.schema import migrate_if_needed, release
-    from dmsweb.launch.processes import table
     from dmsweb.setup.certificate import certificate_ensure
+    from dmsweb.setup.entering import identity_note
     from dmsweb.setup.steps import admin_ensure, broker_check, key_ensure, local_token_ensure, node_ensure
     from dmsweb.setup.upgrade import beside_supervisor, upgrading
     from node.models import Node
@@ -71,8 +71,7 @@ def prepare(progress: Callable[[str], None], *, admin: bool = True, verbosity: i
         password = admin_ensure(ADMIN, secrets.token_urlsafe(PASSWORD_BYTES)) if admin else None
         roles_ensure()
         local_token_ensure()
-        last = home.path("run", "last.json")
-        table.write_json(last, table.read_json(last) | {"did": node.identity.did, "peer_id": node.peer_id})
+        identity_note(node)
     return Prepared(
         keys={"dms": key.marshal().hex()},
         admin_password=password,

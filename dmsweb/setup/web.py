@@ -22,9 +22,10 @@ from dmsweb.env import env_int
 from dmsweb.launch.listen import site_url
 from dmsweb.launch.processes import members
 from dmsweb.setup.completeness import passing_lack, static_lack
-from dmsweb.setup.entering import site_enter
+from dmsweb.setup.entering import identity_note, site_enter
 from node.logger import services as log_settings
 from node.selectors import host_node
+from node.workers.rules import on_worker_node
 
 logger = logging.getLogger(__name__)
 FILES = 65_536
@@ -122,7 +123,10 @@ def _site_join() -> Refusal | None:
     """Return what the site lacks. Once that is nothing, note this process' node: it asks the others for their logs."""
     lack = passing_lack()
     if lack is None:
-        os.environ["DMS_NODE_ID"] = str(host_node().pk)
+        node = host_node()
+        os.environ["DMS_NODE_ID"] = str(node.pk)
+        if not on_worker_node():
+            identity_note(node)
         connections.close_all()
     return lack
 

@@ -15,7 +15,7 @@ from capabilities.rules.garbage_collection import settled
 from capabilities.rules.refusal import Refusal
 from dmsweb.database import schema
 from dmsweb.setup.completeness import refuse_incomplete
-from dmsweb.setup.entering import site_enter
+from dmsweb.setup.entering import identity_note, site_enter
 from node.workers.rules import on_worker_node
 from workers.runtime import lifecycle, queues
 from workers.runtime.heartbeat import RELEASE_VARIABLE
@@ -30,6 +30,7 @@ def worker_prepare(app: Celery, options: Mapping[str, Any]) -> None:
         if not on_worker_node():
             refuse_incomplete()
         node = lifecycle.own_node()
+        identity_note(node)
         queues.offer(app, node.pk, asked=options.get("queues") or ())
         site_enter("worker+beat" if options.get("beat") else "worker")
     except Refusal as refusal:

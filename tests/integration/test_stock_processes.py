@@ -177,6 +177,20 @@ def test_down_stops_uvicorn_with_all_its_workers(stock):
     assert web.wait(60) == 0
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("line", "ready"),
+    [("celery -A dmsweb worker", " ready."), ("uvicorn dmsweb.asgi:application --port 0", "Uvicorn running")],
+)
+def test_status_knows_the_identity_of_a_restored_site(stock, tmp_path, line, ready):
+    stock.manage("migrate")
+    stock.site.cli("backup", str(tmp_path / "backup"))
+    with ending(Stock(tmp_path / "restored")) as restored:
+        restored.site.cli("restore", str(tmp_path / "backup"))
+        restored.says(restored.start(line), ready)
+        assert restored.site.document["did"] == stock.site.document["did"] is not None
+
+
 def test_purge_empties_all_queues_of_the_site(stock, redis_url):
     stock.settings["REDIS_URL"] = redis_url
     with redis.Redis.from_url(redis_url) as client:
