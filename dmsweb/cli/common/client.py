@@ -1,4 +1,7 @@
-"""The connection from the command line to a site's REST API."""
+"""The connection from the command line to a site's REST API.
+
+It uses urllib3, because httpx would double the time that Python needs to load a verb.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +9,20 @@ import ssl
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from http.client import HTTPException, HTTPResponse
+from functools import partial
+from http import HTTPStatus
+from json import loads
 from typing import Any
-from urllib.error import HTTPError
-from urllib.parse import urlencode
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
-import httpx
+from urllib3 import BaseHTTPResponse, PoolManager, Timeout
+from urllib3.exceptions import HTTPError, LocationParseError, ProtocolError
+from urllib3.util import Url, parse_url
 
 from capabilities.rules.product import DMS, MANAGE
 from capabilities.rules.refusal import Refusal
 from deployments.logs.rules import frames
 from deployments.logs.rules.frames import Frame
+from dmsweb.cli.common.connections import CHUNK_BYTES, Body, Params, connections_to, query_of, refusal_of
 from dmsweb.home import Home
 from dmsweb.launch.processes.members import site_urls
 
@@ -30,7 +35,7 @@ class Answered(Refusal):
     """A refusal that came from the site; `document` is the problem document that it sent."""
 
     def __init__(self, document: Mapping[str, Any], status: int) -> None:
-        unnamed = "timed_out" if status == httpx.codes.REQUEST_TIMEOUT else "refused"
+        unnamed = "timed_out" if status == HTTPStatus.REQUEST_TIMEOUT else "refused"
         code = str(document.get("type", "")).rpartition(":")[2] or unnamed
         said = (document.get(name) for name in ("detail", "title", "error"))
         detail = str(next(filter(None, said), f"the site answered {status}"))
@@ -50,7 +55,7 @@ class Client:
     token: str
     local: bool
     home: Home
-    _http: httpx.Client | None = field(default=None, repr=False)
+    _http: PoolManager | None = field(default=None, repr=False)
 
     @classmethod
     def to(cls, home: Home, url: str = "", token: str = "") -> Client:
@@ -102,22 +107,10 @@ class Client:
         return context
 
     @property
-    def http(self) -> httpx.Client:
-        """The HTTP connection. It uses a proxy from the environment only for other sites."""
+    def http(self) -> PoolManager:
+        """The HTTP connections. They use a proxy from the environment only for other sites."""
         if self._http is None:
-            self._http = httpx.Client(
-                base_url=f"{self.url}/api/v1",
-                headers={
-                    "Authorization": f"Bearer {self.token}",
-                    "Accept": "application/json, application/problem+json, text/plain",
-                    "User-Agent": "dms-cli",
-                    # A site behind a TLS proxy redirects plain HTTP. This call stays on the machine, so it may pass.
-                    **({"X-Forwarded-Proto": "https"} if self.local else {}),
-                },
-                timeout=httpx.Timeout(READ_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
-                trust_env=not self.local,
-                verify=self.trust,
-            )
+            self._http = connections_to(self.url, self.trust, direct=self.local)
         return self._http
 
     def call(
@@ -139,77 +132,56 @@ class Client:
         content_type: str = "application/json",
     ) -> Any:
         """Post a body unchanged, by default JSON, and return the JSON of the answer, of any type. Raises Refusal."""
-        headers = {"Content-Type": content_type}
-        return self._answer("POST", path, content=body, headers=headers, timeout=timeout_s)
+        return self._answer("POST", path, None, Body.of(body, content_type), timeout_s)
 
     def send(
-        self, method: str, path: str, *, timeout_s: float | None = None, **options: Any
+        self,
+        method: str,
+        path: str,
+        *,
+        params: Mapping[str, Any] | None = None,
+        json: Mapping[str, Any] | None = None,
+        timeout_s: float | None = None,
     ) -> dict[str, Any]:
         """Send one request and return the JSON object of the answer. Raises Refusal."""
-        if timeout_s is not None:
-            options["timeout"] = timeout_s
-        document = self._answer(method, path, **options)
+        document = self._answer(method, path, params, None if json is None else Body.json(json), timeout_s)
         if not isinstance(document, dict):
             raise _not_a_site(self.url)
         return document
 
-    def _answer(self, method: str, path: str, **options: Any) -> Any:
+    def _answer(
+        self, method: str, path: str, params: Params | None, body: Body | None, timeout_s: float | None
+    ) -> Any:
+        with self._faults():
+            data = self._open(method, path, params, _timeout(timeout_s, body), body).data
         try:
-            response = self.http.request(method, path, **options)
-        except httpx.HTTPError as fault:
-            raise self._fault(fault) from None
-        if response.is_error:
-            raise _answered(response)
-        try:
-            return response.json()
+            return loads(data)
         except ValueError:
             raise _not_a_site(self.url) from None
 
     def carry(
         self, path: str, *, params: Mapping[str, str] | None = None, body: Iterable[bytes] = (), size: int = 0
-    ) -> HTTPResponse:
-        """Send a body of `size` bytes, or open a large answer. Raises Refusal.
-
-        The standard library copies the bytes less often than httpx does, which is what counts on a fast connection.
-        """
-        headers = dict(self.http.headers) | {"accept-encoding": "identity"}
-        if size:
-            headers |= {"content-type": "application/octet-stream", "content-length": str(size)}
-        trust = self.trust if isinstance(self.trust, ssl.SSLContext) else httpx.create_ssl_context()
-        proxies = [ProxyHandler({})] if self.local else []
-        url = f"{self.url}/api/v1{path}" + (f"?{urlencode(params)}" if params else "")
-        request = Request(url, data=body if size else None, headers=headers)
-        try:
-            answer: HTTPResponse = build_opener(HTTPSHandler(context=trust), *proxies).open(
-                request, timeout=READ_TIMEOUT_S
-            )
-        except HTTPError as error:
-            raise _answered(httpx.Response(error.code, content=error.read())) from None
-        except (OSError, HTTPException) as error:
-            reason = getattr(error, "reason", error)
-            kind: type[httpx.HTTPError] = httpx.ReadError
-            if isinstance(reason, TimeoutError):
-                kind = httpx.ReadTimeout
-            elif isinstance(reason, ConnectionRefusedError):
-                kind = httpx.ConnectError
-            raise self._fault(kind(str(reason))) from None
-        return answer
+    ) -> BaseHTTPResponse:
+        """Send a body of `size` bytes, or open a large answer. Raises Refusal."""
+        sent = Body(body, size, "application/octet-stream") if size else None
+        with self._faults():
+            return self._open("POST" if size else "GET", path, params, _timeout(READ_TIMEOUT_S, sent), sent)
 
     def stream(self, path: str, **params: Any) -> Iterator[bytes]:
         """Yield the chunks of a text stream as they arrive, without a time limit. Raises Refusal."""
-        with self._opened(path, params) as response:
-            yield from response.iter_bytes()
+        with self._followed(path, params) as response:
+            yield from _chunks(response)
 
     def log(self, path: str, **params: Any) -> Iterator[Frame]:
         """Yield the frames of a log: its text, and notices about it. Raises Refusal if the log breaks off early.
 
         A site of an earlier release sends notices as part of the text.
         """
-        with self._opened(path, params | {"frames": "1"}) as response:
+        with self._followed(path, params | {"frames": "1"}) as response:
             if not response.headers.get("Content-Type", "").startswith(frames.CONTENT_TYPE):
-                yield from ((frames.TEXT, chunk) for chunk in response.iter_bytes())
+                yield from ((frames.TEXT, chunk) for chunk in _chunks(response))
                 return
-            for kind, payload in frames.unpacked(response.iter_bytes()):
+            for kind, payload in frames.unpacked(_chunks(response)):
                 if kind == frames.END:
                     return
                 if kind == frames.BROKEN:
@@ -218,55 +190,81 @@ class Client:
         raise Refusal("log_broken", "the log broke off before its end", status=502, hint="try again")
 
     @contextmanager
-    def _opened(self, path: str, params: Mapping[str, Any]) -> Iterator[httpx.Response]:
-        timeout = httpx.Timeout(None, connect=CONNECT_TIMEOUT_S)
-        try:
-            with self.http.stream("GET", path, params=dict(params), timeout=timeout) as response:
-                if response.is_error:
-                    response.read()
-                    raise _answered(response)
-                yield response
-        except httpx.RemoteProtocolError as fault:
-            raise self._refused_now(path, params) or self._fault(fault) from None
-        except httpx.HTTPError as fault:
-            raise self._fault(fault) from None
+    def _followed(self, path: str, params: Params) -> Iterator[BaseHTTPResponse]:
+        with self._faults():
+            try:
+                with self._open(
+                    "GET", path, params, Timeout(connect=CONNECT_TIMEOUT_S, read=None)
+                ) as response:
+                    yield response
+            except ProtocolError:
+                self._refuse_if_ended(path, params)
+                raise
 
-    def _refused_now(self, path: str, params: Mapping[str, Any]) -> Refusal | None:
+    def _refuse_if_ended(self, path: str, params: Params) -> None:
         """Ask again after a stream broke off: the site does that when the right ends, and cannot say why there."""
-        with suppress(httpx.HTTPError), self.http.stream("GET", path, params=dict(params)) as response:
-            if response.status_code in (401, 403, 404):
-                response.read()
-                return _answered(response)
-        return None
+        try:
+            with suppress(HTTPError):
+                self._open("GET", path, params, _timeout(None, None)).close()
+        except Answered as refusal:
+            if refusal.status in (401, 403, 404):
+                raise refusal from None
 
-    def _fault(self, fault: httpx.HTTPError) -> Refusal:
-        if isinstance(fault, httpx.ConnectError):
-            if self.local:
-                return site_down(self.home)
-            if "refused" in str(fault).lower():
-                return Refusal(
-                    "connection_refused",
-                    f"{self.url} refuses the connection",
-                    hint="check that the site runs there and that this is its port",
-                )
-            return Refusal(
-                "unreachable",
-                f"{self.url} cannot be reached: {fault}",
-                hint="check the host name, the scheme (http or https) and the network",
-            )
-        if isinstance(fault, httpx.TimeoutException):
-            return Refusal(
-                "timed_out", f"{self.url} did not answer in time", hint=f"{DMS} status shows its state"
-            )
-        return Refusal("connection_lost", f"the connection to {self.url} broke: {fault}", hint="try again")
+    def _open(
+        self, method: str, path: str, params: Params | None, timeout: Timeout, body: Body | None = None
+    ) -> BaseHTTPResponse:
+        """Send a request and return the answer before its body is read. Raises Answered if the site refuses."""
+        headers = {
+            "Authorization": f"Bearer {self.token}",
+            "Accept": "application/json, application/problem+json, text/plain",
+            "Accept-Encoding": "gzip",
+            "User-Agent": "dms-cli",
+        }
+        if self.local:
+            # A site behind a TLS proxy redirects plain HTTP. This call stays on the machine, so it may pass.
+            headers["X-Forwarded-Proto"] = "https"
+        if body is not None:
+            headers |= {"Content-Type": body.content_type, "Content-Length": str(body.size)}
+        response = self.http.urlopen(
+            method,
+            f"{self.url}/api/v1{path}{query_of(params or {})}",
+            body=body.content if body else None,
+            headers=headers,
+            timeout=timeout,
+            redirect=False,
+            preload_content=False,
+        )
+        if response.status >= HTTPStatus.BAD_REQUEST:
+            raise _answered(response)
+        return response
+
+    @contextmanager
+    def _faults(self) -> Iterator[None]:
+        try:
+            yield
+        except HTTPError as fault:
+            refusal = refusal_of(fault, self.url)
+            down = self.local and refusal.code in ("connection_refused", "unreachable")
+            raise site_down(self.home) if down else refusal from None
+
+
+def _timeout(asked_s: float | None, body: Body | None) -> Timeout:
+    """urllib3 sends within its time to connect, so a body that does not fit into the socket needs more of that."""
+    waits_s = READ_TIMEOUT_S if asked_s is None else asked_s
+    small = asked_s is None and (body is None or body.size <= CHUNK_BYTES)
+    return Timeout(connect=CONNECT_TIMEOUT_S if small else waits_s, read=waits_s)
+
+
+def _chunks(response: BaseHTTPResponse) -> Iterator[bytes]:
+    return iter(partial(response.read1, CHUNK_BYTES), b"")
 
 
 def _check(url: str, token: str) -> None:
     """Raise Refusal if `url` cannot be the address of a site or `token` cannot be a token."""
     try:
-        address = httpx.URL(url)
-    except httpx.InvalidURL:
-        address = httpx.URL("")
+        address = parse_url(url)
+    except LocationParseError:
+        address = Url()
     if address.scheme not in ("http", "https") or not address.host:
         raise Refusal(
             "bad_url", f"{url!r} is not the address of a site", hint="write for example http://127.0.0.1:8765"
@@ -289,13 +287,13 @@ def _not_a_site(url: str) -> Refusal:
     return Refusal("not_a_site", f"{url} does not answer like a DMS site", hint="check the address of --url")
 
 
-def _answered(response: httpx.Response) -> Refusal:
+def _answered(response: BaseHTTPResponse) -> Refusal:
     try:
-        document = response.json()
+        document = loads(response.data)
     except ValueError:
         document = None
     if not isinstance(document, dict):
-        document = {"detail": f"the site answered {response.status_code} {response.reason_phrase}"}
-    if response.status_code == httpx.codes.UNAUTHORIZED:
+        document = {"detail": f"the site answered {response.status} {response.reason}"}
+    if response.status == HTTPStatus.UNAUTHORIZED:
         document = {**document, "detail": "the site does not accept the token", "hint": GET_ONE}
-    return Answered(document, response.status_code)
+    return Answered(document, response.status)

@@ -10,8 +10,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import httpx
-
 from capabilities.anchor.rules.context import CapabilityContext
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey, Signer
@@ -150,6 +148,8 @@ def destination(session: Session, text: str) -> Handle:
 
 def _at(address: str) -> Handle:
     """Return the handle of the node at `address`, which its site tells. Raises Refusal."""
+    import httpx  # slow to load, and few calls name an address
+
     site = address_check(address, plain=True)
     try:
         answer = httpx.get(f"{site}/api/v1/actor/handle", timeout=5.0, trust_env=False)

@@ -11,9 +11,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from typing import Self
+
+from urllib3 import BaseHTTPResponse
+from urllib3.exceptions import HTTPError
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -176,14 +178,14 @@ def _differ(arrival: Arrival, new: os.stat_result, there: os.stat_result) -> boo
         return any(data != other.read(CHUNK_BYTES) for data in iter(partial(one.read, CHUNK_BYTES), b""))
 
 
-def _chunks(answer: HTTPResponse) -> Iterator[bytes]:
+def _chunks(answer: BaseHTTPResponse) -> Iterator[bytes]:
     try:
         yield from iter(partial(answer.read, CHUNK_BYTES), b"")
-    except (HTTPException, OSError):
+    except HTTPError:
         raise Refusal("connection_lost", "the site broke off before the end") from None
 
 
-def _opened(session: Session, allocation: str, path: str) -> HTTPResponse:
+def _opened(session: Session, allocation: str, path: str) -> BaseHTTPResponse:
     """Open the archive, as soon as the site has it: from another site it needs a while."""
     waits = False
     while True:

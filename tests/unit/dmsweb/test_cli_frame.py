@@ -112,7 +112,7 @@ def test_validate_loads_neither_django_nor_httpx():
 
 @pytest.mark.parametrize("verb", [("get", "deployments"), ("logs", "hello"), ("resources",), ("status",)])
 def test_what_asks_the_site_loads_nothing_that_parses_or_signs(tmp_path, verb):
-    code = HEAVY.replace("'httpx', 'rich'", "'yaml', 'cryptography'")
+    code = HEAVY.replace("'httpx'", "'httpx', 'yaml', 'cryptography'")
     assert fresh(*verb, "--home", str(tmp_path), code=code).endswith(" []\n")
 
 
