@@ -203,11 +203,13 @@ def _prepare(deployment: Deployment, usage: Mapping[str, Any] | None, *, has_roo
     bids = "bids" if len(outcome.names) == 1 else "bid"
     bid = f"{names} {bids} for {count(len(ensemble.nodes), 'node')}"
     move(deployment, states.COMMITTING, f"committing on {names}", after=("bid", bid), reason="", reasons=[])
-    if deployment.orchestrator.name in outcome.names:
+    moved = _commit(deployment, usage, outcome.winners)
+    if deployment.status == states.COMMITTING and deployment.orchestrator.name in outcome.names:
+        # Other sites have to commit first, and this node can use that time. Otherwise the starts follow at once.
         specs = ensemble.allocations.values()
         for executor in {spec.executor for spec in specs if not spec.execution.params.get("network_mode")}:
             wake(PREPARE, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
-    return _commit(deployment, usage, outcome.winners)
+    return moved
 
 
 def _pauses(deployment: Deployment) -> bool:

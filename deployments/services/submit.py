@@ -85,7 +85,7 @@ def refuse_forbidden(ensemble: Ensemble, node: Node, owner: Identity) -> None:
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
     """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
-    if not _others_asked(owner, ensemble):
+    if allowances_needed(ensemble.document()) and not _others_asked(owner, ensemble):
         refuse_forbidden(ensemble, node, owner)
     demand_bundles(owner, ensemble)
     demand_secrets(owner, ensemble)

@@ -204,6 +204,8 @@ def _may_leave(deployment: Deployment, place: Place) -> bool:
 
 def note_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[str, Node]) -> None:
     """Say on the timeline which volumes the ensemble nodes leave behind as they come to these nodes."""
+    if Node.known.count() == 1:
+        return  # there is no other node on which a volume could stay
     places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk)
     for name, node in nodes.items():
         for text in places[name].left_behind(node):

@@ -261,15 +261,24 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
 def settle(deployment_id: str) -> None:
     """Note which of the deployment's allocations on this node are up: they still run after their settling time."""
     (node_id, _), now = local_ids(), timezone.now()
-    due = settling(node_id, now).filter(deployment=deployment_id).values_list("execution_id", flat=True)
+    due = settling(node_id, now).filter(deployment=deployment_id).values_list("executor", "execution_id")
     if not due:
         return  # the sweep and the timer both lead here
-    for execution_id in due:
-        collect(execution_id)
+    for executor, execution_id in due:
+        if not _runs(executor, execution_id):
+            collect(execution_id)
     # A deployment that runs without trouble has no further step.
     well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="")
     if allocations_up(deployment_id, node_id, now) and not well.exists():
         advance(deployment_id)
+
+
+def _runs(executor: str, execution_id: str) -> bool:
+    """Return whether the executor says that the execution runs. This needs no row."""
+    found = executors(local_ids()[1]).get(executor)
+    with suppress(ExecutorError):
+        return found is not None and found.inspect(execution_id).state is State.RUNNING
+    return False
 
 
 def collect(execution_id: str) -> None:

@@ -81,7 +81,7 @@ def settle(deployment_id: str) -> None:
 @shared_task
 @NETWORKS()
 def prepare(deployment_id: str, executor: str) -> None:
-    """Create what the deployment's allocations will share on this node, while their resources are committed."""
+    """Create what the deployment's allocations will share on this node, while other sites commit their parts."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
         executors(local_ids()[1])[executor].prepare_deployment(deployment_id)
 

@@ -51,6 +51,19 @@ def test_a_task_goes_all_the_way() -> None:
     assert not Reservation.objects.exists()
 
 
+def test_a_placement_on_this_site_sends_no_task_but_the_start(
+    monkeypatch: pytest.MonkeyPatch, django_capture_on_commit_callbacks: Any
+) -> None:
+    sent: list[str] = []
+    monkeypatch.setattr("node.wake.send", lambda task, *_, **__: sent.append(task))
+    deployment = world.submit(
+        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    )
+    with django_capture_on_commit_callbacks(execute=True):
+        deployment_advance(deployment.pk)
+    assert sent == ["workers.tasks.execute.start"]
+
+
 def migrating() -> Deployment:
     """A service that waits until a task before it has completed, which runs now."""
     first = world.allocation(ready_when="completed")
