@@ -39,7 +39,6 @@ def _reserved(pid: int) -> int:
         for kind in ("counter", "histogram"):
             _reserve(folder / f"{kind}_{number}.db")
     except OSError:
-        values.ValueClass = values.MutexValue
         return -pid
     return number
 
@@ -53,8 +52,14 @@ def _reserve(path: Path) -> None:
         raise
 
 
-if _reserved(os.getpid()) >= 0:
-    values.ValueClass = values.MultiProcessValue(lambda: _reserved(os.getpid()))  # type: ignore[no-untyped-call]
+def _value(*args: object, **kwargs: object) -> object:
+    """Make the value of a metric. A fork decides anew where it counts, because its files may find no room."""
+    return (_in_file if _reserved(os.getpid()) >= 0 else values.MutexValue)(*args, **kwargs)
+
+
+allocate()
+_in_file = values.MultiProcessValue(lambda: _reserved(os.getpid()))  # type: ignore[no-untyped-call]
+values.ValueClass = _value
 
 INVOCATIONS = Counter("dms_invocations", "Invocations of behaviors by outcome.", ["behavior", "outcome"])
 INVOCATION_SECONDS = Histogram(
