@@ -103,9 +103,13 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
 def test_a_full_disk_loses_no_results_until_the_deployment_is_deleted(
     node: Node, executor: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def full(*_: object) -> None:
+    def full(*arguments: object) -> None:
+        kept.append(
+            arguments
+        )  # so that only the node closes the engine's archive, and not the garbage collector
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
+    kept: list[object] = []
     monkeypatch.setattr(Archive, "_add", full)
     row = finished(node, executor)
     assert copied(row) == (WHOLE, 0)

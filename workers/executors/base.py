@@ -8,7 +8,7 @@ this label.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -336,12 +336,12 @@ class Executor(Protocol):
     def external_containers(self, node_did: str) -> list[ExternalContainer]:
         """Return the engine's containers without this node's label, running or stopped."""
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return the absolute path of a file or folder of an execution, running or not, and a tar archive with it.
 
         A relative path begins in the execution's working directory. The archive has one name at its top. If the path
         is a link, that is what it leads to. ExecutorError `gone` if there is nothing, and also after the last chunk if
-        some files could not be read.
+        some files could not be read. Close the archive: an engine keeps the container locked until then.
         """
 
     def run_inside(

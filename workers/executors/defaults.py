@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import plain
@@ -34,7 +34,7 @@ class Defaults(Executor):
         """Return nothing, because the own disk of an execution is one folder."""
         return ""
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError, because the executions have no files."""
         raise ExecutorError(Cause.GONE, f"the executor {self.name} has no files")
 

@@ -10,7 +10,8 @@ import json
 import os
 import tarfile
 import threading
-from collections.abc import Generator, Iterator
+from collections.abc import Generator
+from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
 from itertools import chain
@@ -118,7 +119,7 @@ class Packing:
             self._entries.close()
 
 
-def _entries(chunks: Iterator[bytes], top: bytes) -> Generator[bytes, None, None]:
-    with opened(chunks) as archive:
+def _entries(chunks: Generator[bytes], top: bytes) -> Generator[bytes, None, None]:
+    with closing(chunks), opened(chunks) as archive:
         yield from Sieve(called(top)).entries(archive)
         archive.read()  # the executor says at the end what it could not read

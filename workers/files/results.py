@@ -15,7 +15,7 @@ import posixpath
 import secrets
 import time
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
@@ -165,7 +165,7 @@ class Archive:
         for number in range(TRIES):
             try:
                 place, chunks = executor.packed(execution_id, path)
-                with opened(self._watched(chunks)) as archive:
+                with closing(chunks), opened(self._watched(chunks)) as archive:
                     self._add(place, archive)
                 self.places.append(place)
                 return

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import base64
+import json
 import posixpath
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from typing import Any
 
 from docker.errors import NotFound
@@ -12,31 +14,39 @@ from deployments.files.rules.results import ABSENT
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 
+CHUNK_BYTES = 2 << 20
 
-def packed(engine: Engine, document: Mapping[str, Any], path: str) -> tuple[str, Iterator[bytes]]:
+
+def packed(engine: Engine, document: Mapping[str, Any], path: str) -> tuple[str, Generator[bytes]]:
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     folder = str((document.get("Config") or {}).get("WorkingDir") or "/")
     place = posixpath.normpath(posixpath.join("/", folder, path))
-    with engine.errors(f"reading {place}", Cause.ENGINE_UNREACHABLE):
-        chunks, to = _opened(engine, str(document["Id"]), place, place)
-        if to:  # the link alone would arrive without its content
-            for _chunk in chunks:
-                continue
-            chunks, _ = _opened(engine, str(document["Id"]), to, f"{place}: it is a link to {to!r}")
-    return place, _read(engine, place, chunks)
+    chunks = _archive(engine, str(document["Id"]), place, place)
+    if to := next(chunks).decode():  # the link alone would arrive without its content
+        chunks.close()
+        chunks = _archive(engine, str(document["Id"]), to, f"{place}: it is a link to {to!r}")
+        next(chunks)
+    return place, chunks
 
 
-def _opened(engine: Engine, container: str, place: str, called: str) -> tuple[Iterator[bytes], str]:
-    """Return the archive of a path, and for a link the path at which it ends."""
+def _archive(engine: Engine, container: str, place: str, called: str) -> Generator[bytes]:
+    """Yield the path at which a link ends, which is empty for anything else, and then the archive.
+
+    The engine answers nothing else about the container until the archive is read or this generator is closed.
+    """
     if place == "/":
         raise ExecutorError(Cause.GONE, "the whole container is no result: name a folder in it")
-    try:
-        chunks, facts = engine.client().get_archive(container, place)
-    except NotFound:
-        raise ExecutorError(Cause.GONE, f"{ABSENT}{called}") from None
-    return chunks, str(facts.get("linkTarget") or "")
-
-
-def _read(engine: Engine, place: str, chunks: Iterator[bytes]) -> Iterator[bytes]:
     with engine.errors(f"reading {place}", Cause.ENGINE_UNREACHABLE):
-        yield from chunks
+        try:
+            response = engine.open(
+                "GET",
+                f"/containers/{container}/archive",
+                params={"path": place},
+                headers={"Accept-Encoding": "identity"},
+            )
+        except NotFound:
+            raise ExecutorError(Cause.GONE, f"{ABSENT}{called}") from None
+        with response:
+            facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
+            yield str(facts.get("linkTarget") or "").encode()
+            yield from response.iter_content(CHUNK_BYTES)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import shutil
 import threading
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -291,7 +291,7 @@ class DockerExecutor(Defaults):
 
         return recorded.read(self._engine, container, recording, query, runs=runs, stopped=stopped)
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder of the container as a tar archive, also of an ended one."""
         document = self._document(execution_id)
         if document is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from itertools import chain
 
 from deployments.files.rules.results import ABSENT
@@ -16,11 +16,12 @@ from workers.executors.process.state import Folder
 WORK = "/work"
 
 
-def packed(folder: Folder, path: str) -> tuple[str, Iterator[bytes]]:
+def packed(folder: Folder, path: str) -> tuple[str, Generator[bytes]]:
     """Return the absolute path, and a tar archive with this file or folder; see `workers.executors.base.Executor`."""
     place = posixpath.normpath(posixpath.join(WORK, path))
     chunks = _chunks(folder, place)
-    return place, chain([next(chunks)], chunks)
+    first = next(chunks)  # raises if there is nothing
+    return place, (chunk for chunk in chain([first], chunks))
 
 
 def _chunks(folder: Folder, place: str) -> Iterator[bytes]:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -218,7 +218,7 @@ class ProcessExecutor(Defaults):
             stopped=stopped,
         )
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Return a file or folder below /work as a tar archive, also of an ended sandbox."""
         return archive.packed(Folder.of(self.root, execution_id), path)
 

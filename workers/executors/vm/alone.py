@@ -6,7 +6,7 @@ read. Commands work through the guest agent.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Generator
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -83,7 +83,7 @@ class SandboxedVmExecutor(ProcessExecutor):
         """Kill a command in the guest."""
         self._agent(execution_id).ask("guest-exec", path="kill", arg=["-9", handle])
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError: the files are on the guest's own disk."""
         raise ExecutorError(Cause.GONE, "a virtual machine keeps its files to itself")
 

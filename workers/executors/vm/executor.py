@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator
 from dataclasses import replace
 from functools import cached_property
 
@@ -86,7 +86,7 @@ class VmExecutor(DockerExecutor):
 
         return Agent(run, container, self._home / "run")
 
-    def packed(self, execution_id: str, path: str) -> tuple[str, Iterator[bytes]]:
+    def packed(self, execution_id: str, path: str) -> tuple[str, Generator[bytes]]:
         """Raise ExecutorError: the files are on the guest's own disk."""
         raise ExecutorError(Cause.GONE, "a virtual machine keeps its files to itself: use SSH")
 
