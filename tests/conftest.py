@@ -158,6 +158,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 @pytest.fixture(autouse=True)
+def same_settings() -> Iterator[None]:
+    """Undo what a command in this process has set for its children, such as DMS_HOME: later tests start some, too."""
+    before = {name: value for name, value in os.environ.items() if name.startswith("DMS_")}
+    yield
+    for name in [name for name in os.environ if name.startswith("DMS_") and name not in before]:
+        del os.environ[name]
+    os.environ.update(before)
+
+
+@pytest.fixture(autouse=True)
 def empty_cache() -> None:
     """Begin each test without what limits have counted in earlier ones."""
     from django.core.cache import caches

@@ -17,8 +17,8 @@ from deployments.queue.services.queue import refuse_full
 from deployments.vm.services import image_add
 from node.models import Image
 from tests.unit.workers.test_downloads import CHECKSUM, CONTENT, server  # noqa: F401
+from workers.image import named
 from workers.image.cleaning import full_for
-from workers.image.named import _fetch
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ def test_one_person_does_not_take_all_room_for_disk_images(people, size, server)
     VmImage.objects.filter(pk=add_disk(people, "bob", "first").pk).update(size_bytes=len(CONTENT))
     rows = [add_disk(people, name, "second", server.url) for name in ("bob", "charlie")]
     for row in rows:
-        _fetch(people.node, row)
+        named.fetch(people.node, row)
         row.refresh_from_db()
     assert [row.state for row in rows] == ["failed", "here"]
     assert "DMS_VM_IMAGES_MAX_BYTES" in rows[0].progress
