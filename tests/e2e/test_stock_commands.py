@@ -118,6 +118,7 @@ def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Sto
         options = f"--address=127.0.0.1 --port={flower.rpartition(':')[2]}"
         stock.start(f"{sys.executable} -m celery -A dmsweb flower {options}")
         expect(page.locator("#no-worker")).to_be_empty(timeout=4 * TIMEOUT_MS)
+        stock.says(worker, " ready.")  # until then it looks for other workers, and hears no ping
         stock.says(stock.start("celery -A dmsweb inspect ping --timeout 5"), "pong")
         wait_for(lambda: tasks_of(flower), what="Flower's first task")
 

@@ -93,6 +93,7 @@ def test_what_libpq_is_to_know_stands_in_the_address(monkeypatch: pytest.MonkeyP
     options = _databases()["default"]["OPTIONS"]
     assert (options["sslmode"], options["sslrootcert"]) == ("verify-full", "/etc/db.pem")
     assert options["connect_timeout"] == "3"
-    assert set(options) == {"sslmode", "sslrootcert", *silent}
+    # The home names itself once it has a key, which an earlier test may have made.
+    assert set(options) - {"fallback_application_name"} == {"sslmode", "sslrootcert", *silent}
     monkeypatch.setenv("DATABASE_URL", DATABASE)
     assert set(_databases()["default"]["OPTIONS"]) == silent
