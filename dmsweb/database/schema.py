@@ -86,13 +86,13 @@ def other_release_runs() -> Refusal:
     )
 
 
-def unreachable(error: Error) -> Refusal:
+def unreachable(error: Error | str, hint: str = "start the database, or correct DATABASE_URL") -> Refusal:
     """Return the refusal for a database that accepts no connection."""
     return Refusal(
         "database_unreachable",
         f"the site's database cannot be reached: {' '.join(str(error).split())}",
         status=503,
-        hint="start the database, or correct DATABASE_URL",
+        hint=hint,
     )
 
 

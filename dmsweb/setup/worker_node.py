@@ -21,7 +21,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.version import same
 from dmsweb.database.record import note
-from dmsweb.database.schema import applied, release
+from dmsweb.database.schema import applied, release, unreachable
 from dmsweb.env import env_text
 from dmsweb.launch.shared import Shared
 from dmsweb.setup.steps import broker_check, key_ensure, node_row
@@ -119,11 +119,8 @@ def _host() -> Node:
 
 
 def _unreachable(why: str) -> Refusal:
-    return Refusal(
-        "database_unreachable",
-        f"the site's database cannot be reached: {' '.join(why.split())}",
-        status=503,
-        hint="compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall",
+    return unreachable(
+        why, "compare DATABASE_URL with that of the host node, and check pg_hba.conf and the firewall"
     )
 
 
