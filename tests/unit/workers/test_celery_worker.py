@@ -15,7 +15,7 @@ def test_a_worker_loads_nothing_that_it_never_uses() -> None:
     """Each costs every start of a site processor time, and memory as long as it runs."""
     code = (
         f"import sys; {LOAD} import workers.p2p.bootstep;"
-        "unused = {'libp2p', 'unittest', 'django.test'};"
+        "unused = {'libp2p', 'psycopg', 'unittest', 'django.test'};"
         "print(sorted(unused & set(sys.modules)))"
     )
     environment = os.environ | {"DMS_PROCESS": "worker"}
