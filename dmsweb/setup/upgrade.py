@@ -18,6 +18,8 @@ from dmsweb.launch.processes import members, table
 from dmsweb.setup.completeness import refuse_other_home
 
 COPY = "before-change"
+# The new copy has this name until it is whole. Backups leave such folders out.
+DRAFT = ".dms-backup-before-change"
 # This file in the copy says that the migrations after it have not ended.
 UNFINISHED = ".unfinished"
 
@@ -62,13 +64,17 @@ def _copy(folder: Path, progress: Callable[[str], None]) -> None:
         if (folder / UNFINISHED).read_text() != before:
             return  # the last attempt broke off halfway, and the copy is from before it
     progress(f"copying the databases to {folder}")
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir(mode=0o700)
+    draft = folder.with_name(DRAFT)
+    shutil.rmtree(draft, ignore_errors=True)
     try:
-        snapshot(folder)
+        draft.mkdir(mode=0o700)
+        snapshot(draft)
+        (draft / UNFINISHED).write_text(before)
     except (Refusal, OSError) as fault:
         # Often the server is newer than this machine's pg_dump. Such a site must still be able to upgrade.
-        shutil.rmtree(folder)
-        progress(f"going on without a copy: {fault.told if isinstance(fault, Refusal) else fault}")
+        shutil.rmtree(draft, ignore_errors=True)
+        older = f"; {folder} still has the copy from before an earlier upgrade" if folder.exists() else ""
+        progress(f"going on without a copy: {fault.told if isinstance(fault, Refusal) else fault}{older}")
     else:
-        (folder / UNFINISHED).write_text(before)
+        shutil.rmtree(folder, ignore_errors=True)
+        draft.rename(folder)

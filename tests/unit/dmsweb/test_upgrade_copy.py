@@ -1,0 +1,39 @@
+"""The copy of the databases that goes before an upgrade."""
+
+from __future__ import annotations
+
+import errno
+
+import pytest
+
+from dmsweb.setup import upgrade
+
+pytestmark = pytest.mark.django_db(databases="__all__")
+
+
+@pytest.fixture
+def folder(tmp_path):
+    earlier = tmp_path / upgrade.COPY
+    earlier.mkdir()
+    (earlier / "dms.sqlite3").write_text("earlier")
+    return earlier
+
+
+def test_a_copy_that_fails_leaves_the_earlier_one_and_says_so(folder, monkeypatch):
+    def full(into):
+        (into / "dms.sqlite3").write_text("ha")
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(upgrade, "snapshot", full)
+    said = []
+    upgrade._copy(folder, said.append)
+    assert list(folder.parent.iterdir()) == [folder]
+    assert (folder / "dms.sqlite3").read_text() == "earlier"
+    assert "No space left" in said[-1] and "before an earlier upgrade" in said[-1]
+
+
+def test_a_whole_copy_replaces_the_earlier_one(folder, monkeypatch):
+    monkeypatch.setattr(upgrade, "snapshot", lambda into: (into / "dms.sqlite3").write_text("new"))
+    upgrade._copy(folder, lambda text: None)
+    assert list(folder.parent.iterdir()) == [folder]
+    assert (folder / "dms.sqlite3").read_text() == "new"
