@@ -47,3 +47,9 @@ def test_a_behavior_lies_where_its_path_says():
         if folder != FOLDERS[named] if named else folder.rpartition("/")[2] != words[0]:
             astray.append(f"{entry.path}: {folder}")
     assert astray == []
+
+
+def test_the_unit_tests_of_deployments_lie_in_folders_like_its_own():
+    tests = ROOT / "tests" / "unit" / "deployments"
+    folders = {one.parent.relative_to(tests) for one in tests.rglob("test_*.py")}
+    assert {str(folder) for folder in folders if not (ROOT / "deployments" / folder).is_dir()} == set()

@@ -18,8 +18,8 @@ from node.capability.rules.location import Coordinates
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.deployments.bids.test_rounds import able, apart
 from tests.unit.deployments.played_site import Provider, known, submitted
-from tests.unit.deployments.test_rounds import able, apart
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House, house
 from tests.unit.node.other_site import reachable

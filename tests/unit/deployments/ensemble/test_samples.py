@@ -9,7 +9,7 @@ import pytest
 from deployments.ensemble import Ensemble, Parsed, parse, parse_document
 from deployments.ensemble.text.placeholders import PLACEHOLDER, UNPACKED, fill
 
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 SAMPLES = Path(os.environ.get("DMS_SHARED") or ROOT.parent / "shared") / "ensembles"
 
 needs_samples = pytest.mark.skipif(

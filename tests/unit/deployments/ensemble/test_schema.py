@@ -25,7 +25,7 @@ from deployments.ensemble.text.placeholders import PLACEHOLDER, UNPACKED
 from deployments.ensemble.text.tree import plain
 from deployments.matching.cost import WEIGHTS
 
-HOME = Path(__file__).resolve().parents[3]
+HOME = Path(__file__).resolve().parents[4]
 EXAMPLES = sorted((HOME / "examples").glob("*.yaml"))
 PAGE = (HOME / "docs" / "ensembles.md").read_text()
 SCHEMA = ensemble_schema()

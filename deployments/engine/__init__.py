@@ -1,0 +1,1 @@
+"""The engine, which decides what each deployment does next. See docs/engine.md."""
