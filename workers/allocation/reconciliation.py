@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
+from deployments.allocation.services.kept import containers_kept, held, kept_of
 from deployments.allocation.services.lifecycle import drop_leases, unfinished_on
-from deployments.allocation.services.recovery import containers_kept, held, kept_of
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.freed_resources import resources_freed

@@ -22,6 +22,7 @@ from django.utils import timezone
 from capabilities.rules.full_disk import disk_full
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.kept import containers_kept, kept_of
 from deployments.allocation.services.lifecycle import (
     Ending,
     allocation_ended,
@@ -34,7 +35,7 @@ from deployments.allocation.services.lifecycle import (
     with_execution,
     working_on,
 )
-from deployments.allocation.services.recovery import containers_kept, kept_of, noted_as_running_before
+from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, settling
 from deployments.ensemble.document import allocation_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.recovery import held
+from deployments.allocation.services.kept import held
 from deployments.files.rules.archives import END, Broken, Sieve, called, opened
 from deployments.files.rules.results import HELD
 from deployments.files.services import results_left, results_note

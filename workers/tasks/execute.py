@@ -7,8 +7,8 @@ from contextlib import suppress
 from celery import shared_task
 
 from deployments.allocation.selectors import holder_of
+from deployments.allocation.services.kept import kept_of
 from deployments.allocation.services.lifecycle import with_all
-from deployments.allocation.services.recovery import kept_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.machine.services.hardware import record_facts, record_sample
