@@ -163,6 +163,12 @@ class Deployment(Recorded):
         editable=False,
         help_text="For redeployed allocations: how often each was started before. No number is used twice.",
     )
+    predecessors = models.JSONField(
+        default=list,
+        blank=True,
+        editable=False,
+        help_text="Ids of the deployments that it replaces. What they hold counts as its room. Never changed.",
+    )
     deadline_at = models.DateTimeField(help_text="Running must be reached by then.")
     queue_wanted = models.BooleanField(default=False, help_text="Waits when it does not fit now.")
     queue_until = models.DateTimeField(null=True, blank=True, help_text="It waits no longer than that.")
