@@ -6,15 +6,16 @@
 from __future__ import annotations
 
 import os
-import statistics
 import sys
 import tempfile
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from bench import deploy_50, deploy_one, idle
 from bench.result import Result
 from bench.site import BenchSite
+from bench.turns import in_turns
 from dmsweb.launch.assets import assets
 from dmsweb.testbed.release import unpack
 
@@ -58,10 +59,4 @@ def _memory(site: BenchSite) -> float:
 def _in_turns(
     sites: tuple[BenchSite, BenchSite], rounds: int, measure: Callable[[BenchSite], float]
 ) -> tuple[float, float]:
-    """Return the median of each site. They begin alternately, because the second finds the engine still busy."""
-    taken: dict[BenchSite, list[float]] = {site: [] for site in sites}
-    for number in range(rounds):
-        for site in reversed(sites) if number % 2 else sites:
-            taken[site].append(measure(site))
-            print(f"{site.home.name}: {taken[site][-1]:.2f}", file=sys.stderr, flush=True)
-    return statistics.median(taken[sites[0]]), statistics.median(taken[sites[1]])
+    return in_turns(rounds, {site.home.name: partial(measure, site) for site in sites})

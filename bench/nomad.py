@@ -1,0 +1,149 @@
+"""The same work on Nomad and on a site, in turns on one engine: from the first request to the engine's last event.
+
+It needs root, and the program `nomad` on PATH.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import sys
+import tempfile
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+import docker
+
+from bench import deploy_one
+from bench.deploy_50 import COMMAND, CORES, COUNT, PATIENCE_S, RAM_MIB, THREADS
+from bench.deploy_one import IMAGE, _post, _wait
+from bench.nomad_agent import CORE_MHZ, Agent
+from bench.result import Result
+from bench.site import BenchSite
+from bench.turns import in_turns
+
+DISK_MIB = 64
+# The label by which the containers of one round are known.
+MARK = "bench.round"
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """`deployments` of `each` containers. Short tasks are measured to their end, and services to their start."""
+
+    name: str
+    bar: float
+    rounds: int
+    deployments: int
+    each: int
+    short: bool = False
+
+    @property
+    def command(self) -> list[str]:
+        return ["echo", "done"] if self.short else COMMAND
+
+
+WORKS = (
+    Work("nomad-one", 1.0, 10, deployments=1, each=1),
+    Work("nomad-50", 0.8, 2, deployments=1, each=COUNT),
+    Work("nomad-50-apart", 1.0, 2, deployments=COUNT, each=1),
+    Work("nomad-50-tasks", 1.0, 2, deployments=COUNT, each=1, short=True),
+)
+# Submits a work whose containers have a mark, and takes it away at the end of the context.
+Submit = Callable[[Work, str], AbstractContextManager[None]]
+
+
+@contextmanager
+def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
+    """Have the work on the site."""
+    allocation = {
+        "type": "task" if work.short else "service",
+        "executor": "docker",
+        "resources": {
+            "cpu": {"cores": CORES},
+            "ram": {"size": f"{RAM_MIB}MiB"},
+            "disk": {"size": f"{DISK_MIB}MiB"},
+        },
+        "execution": {"type": "docker", "image": IMAGE, "cmd": work.command, "labels": {MARK: mark}},
+    }
+    names = [f"work{number}" for number in range(work.each)]
+    ensemble = {"allocations": dict.fromkeys(names, allocation), "nodes": {"here": {"allocations": names}}}
+    body = {"Ensemble": json.dumps(ensemble), "DeadlineSeconds": PATIENCE_S}
+    with ThreadPoolExecutor(THREADS) as pool:
+        answers = list(pool.map(partial(_post, site, "/dms/node/deployment/new"), [body] * work.deployments))
+    try:
+        yield
+    finally:
+        for answer in [] if work.short else answers:
+            _post(site, "/dms/node/deployment/shutdown", {"ID": answer["EnsembleID"]})
+        for answer in answers:
+            _wait(site, answer["EnsembleID"], {"Completed"})
+
+
+@contextmanager
+def on_nomad(agent: Agent, work: Work, mark: str) -> Iterator[None]:
+    """Have the work on Nomad: a job for each deployment."""
+    command, *arguments = work.command
+    task = {
+        "Name": "work",
+        "Driver": "docker",
+        "Config": {"image": IMAGE, "command": command, "args": arguments, "labels": [{MARK: mark}]},
+        "Resources": {"CPU": round(CORES * CORE_MHZ), "MemoryMB": RAM_MIB},
+        "LogConfig": {"MaxFiles": 2},  # its usual ten would not fit the disk
+    }
+    group = {"Name": "work", "Count": work.each, "EphemeralDisk": {"SizeMB": DISK_MIB}, "Tasks": [task]}
+    job = {"Type": "batch" if work.short else "service", "TaskGroups": [group]}
+    names = [f"{mark}-{number}" for number in range(work.deployments)]
+    agent.send("POST", [("/jobs", {"Job": job | {"ID": name}}) for name in names])
+    try:
+        yield
+    finally:
+        agent.send("DELETE", [(f"/job/{name}", None) for name in names])
+
+
+def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
+    """Return the seconds until the engine has reported all containers of the work. Return when they are removed."""
+    mark, count = uuid.uuid4().hex, work.deployments * work.each
+    marked = {"label": f"{MARK}={mark}"}
+    filters = marked | {"type": "container", "event": "die" if work.short else "start"}
+    limit = int(time.time() + PATIENCE_S)
+    with closing(engine.events(until=limit, filters=filters, decode=True)) as stream:
+        begun = time.time()
+        with submit(work, mark):
+            events = list(itertools.islice(stream, count))
+    good = [event for event in events if event["Actor"]["Attributes"].get("exitCode", "0") == "0"]
+    if len(good) < count:
+        raise RuntimeError(f"{work.name}: only {len(good)} of {count} containers have done their work")
+    # A site keeps one network for its next deployment. Further ones would help its next round, or delay Nomad's.
+    of_node = {"label": f"dms.node={events[0]['Actor']['Attributes'].get('dms.node')}"}
+    while engine.containers(all=True, filters=marked) or len(engine.networks(filters=of_node)) > 1:
+        if time.time() > limit:
+            raise TimeoutError(f"{work.name}: the containers or networks of {MARK}={mark} remain")
+        time.sleep(0.2)
+    return float(max(event["timeNano"] for event in events)) / 1e9 - begun
+
+
+def run() -> list[Result]:
+    """Measure each work on both in turns; the floor is Nomad."""
+    results = []
+    with (
+        tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
+        closing(docker.from_env()) as client,
+        Agent(Path(name) / "nomad", THREADS) as agent,
+        BenchSite(Path(name) / "site") as site,
+    ):
+        site.onboard()
+        deploy_one.until_running(site)  # builds the image
+        ways: dict[str, Submit] = {"ours": partial(on_site, site), "Nomad": partial(on_nomad, agent)}
+        measure(client.api, WORKS[0], ways["Nomad"])  # its first start does not count either
+        for work in WORKS:
+            print(work.name, file=sys.stderr, flush=True)
+            turns = {who: partial(measure, client.api, work, submit) for who, submit in ways.items()}
+            results.append(Result.at_most(work.bar, work.name, *in_turns(work.rounds, turns), "s"))
+    return results
