@@ -11,6 +11,7 @@ class DeploymentsConfig(AppConfig):
 
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
+        from deployments import tracing
         from deployments.metrics import of_deployments
         from deployments.nodes.services.freed_resources import on_freed
         from deployments.remote.services.routing import to_allocation, to_ensemble
@@ -20,6 +21,7 @@ class DeploymentsConfig(AppConfig):
         from node.status.metrics import SOURCES
 
         load_behaviors("deployments")
+        tracing.register()
         if of_deployments not in SOURCES:
             SOURCES.append(of_deployments)
         ROUTES.extend(route for route in (to_allocation, to_ensemble) if route not in ROUTES)

@@ -21,6 +21,8 @@ from deployments.sharing.models import Sharing
 from deployments.sharing.rules import Level
 from deployments.usage.models import UsageHour
 from deployments.vm.models import VmImage
+from node.logger.rules.spans import carried
+from node.logger.rules.traceparent import TRACEPARENT_LENGTH
 from node.models import Node
 from node.volume.people import KEY_LENGTH
 
@@ -90,7 +92,7 @@ class Deployment(Recorded):
     Completed and Failed are terminal until somebody starts the deployment again.
     """
 
-    not_recorded = ("source", "ensemble", "demand", "reasons", "attempts_before", "updated_at")
+    not_recorded = ("trace", "source", "ensemble", "demand", "reasons", "attempts_before", "updated_at")
 
     class Status(models.TextChoices):
         """The status names of the original."""
@@ -175,6 +177,8 @@ class Deployment(Recorded):
     queued_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Waits in the queue since then."
     )
+    # The span in which the row was created (`deployments/tracing.py`); empty while traces are off.
+    trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     updated_at = models.DateTimeField(default=timezone.now, editable=False)
     running_at = models.DateTimeField(

@@ -22,7 +22,8 @@ from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
 from node.logger.rules.context import request_id
-from node.logger.rules.spans import TRACE_HEADER, carried
+from node.logger.rules.spans import carried, keep
+from node.logger.rules.traceparent import TRACE_HEADER
 
 logger = logging.getLogger(__name__)
 # The queue of the tasks that talk to other sites.
@@ -62,6 +63,7 @@ def unsent() -> Iterator[None]:
 
 def wake(task: str, *args: object, queue: str, after_s: float = 0.0) -> None:
     """Send `task` with `args` to `queue` after the current transaction has committed. It runs `after_s` later."""
+    keep()
     now = contextvars.copy_context()  # the request and the trace may have ended by the commit
     transaction.on_commit(partial(now.run, send, task, *args, queue=queue, after_s=after_s))
 

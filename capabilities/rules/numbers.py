@@ -370,6 +370,8 @@ class Numbers(BidNumbers):
     logger_timeout_s: float = 10.0
     logger_backoff_max_s: float = 60.0
     logger_refused_told_s: float = 600.0  # between two warnings that the server refuses lines
+    trace_follow_s: float = 86_400.0  # work for a deployment continues its trace until it is this old
+    trace_spans_max: int = 10_000  # that one process adds to one trace
 
     # People and pages.
     login_link_lifetime_s: float = 600.0

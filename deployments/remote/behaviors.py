@@ -36,6 +36,7 @@ from deployments.remote.services.reports import report_answered
 from deployments.selectors import allocation_of
 from node.actors.actor import local_actor
 from node.actors.registry import Call, behavior
+from node.logger.rules.spans import label
 from node.peers.services.connections import bandwidth_to, rtt_to
 from node.wake import NETWORK, wake
 
@@ -55,6 +56,7 @@ def deployment_request(call: Call, request: messages.BidRequestMessage) -> messa
     A request by gossip asks only the sites drawn for its wave. After the first wave, sites that cannot bid do not
     answer. The bids then come in a message of their own.
     """
+    label(deployment=request.id)
     document = request.wire()
     plan, sample = document.pop("Plan", False), document.pop("Sample", None)
     wave = _wave(sample) if sample else None

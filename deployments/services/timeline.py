@@ -14,6 +14,7 @@ from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED, outcome_of
 from node.logger.rules.context import bind
+from node.logger.rules.spans import happened
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
@@ -114,4 +115,5 @@ def move(
     DeploymentEvent.objects.bulk_create(lines)
     with bind(deployment=deployment.pk):
         logger.info("%s: %s -> %s: %s", deployment, source, target, reason or text)
+    happened("status", status=target)
     announce(deployment)

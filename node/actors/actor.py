@@ -48,6 +48,7 @@ from node.actors.rules.limits import PUBLIC, address_key, rate_limit_exceeded
 from node.actors.rules.mailbox import Mailbox
 from node.cap.shown import Shown
 from node.logger.rules import context
+from node.logger.rules.spans import carried
 from node.models import Node
 from node.peers.exclusions import refuse_blocked, refuse_ended
 from node.peers.selectors.names import identity_name
@@ -125,7 +126,7 @@ class Actor:
                 invoke=[behavior],
                 delegate=[draft.reply_to] if reply else [],
             )
-        return replace(draft, capabilities=tokens).sign(self._key)
+        return replace(draft, capabilities=tokens, traceparent=carried()).sign(self._key)
 
     def receive(
         self, data: bytes | Envelope, *, remote_addr: str = "", patience: Patience | None = None
@@ -317,7 +318,9 @@ class Actor:
                 no_reply=not envelope.reply_to,
             )
             given = {} if payload is None else payload
-            return run(entry, call, given, admitted.decision, topic).wire()
+            # Only a sender with a right chooses the trace.
+            within = "" if entry.path.startswith(PUBLIC) else envelope.traceparent
+            return run(entry, call, given, admitted.decision, topic, within=within).wire()
 
         # Anybody can make up keys, so all messages that need no right share one part.
         anybody = bool(topic) or entry.path.startswith(PUBLIC)

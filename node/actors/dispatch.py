@@ -116,14 +116,32 @@ def not_authorized(who: str, path: str, why: str) -> Refusal:
     )
 
 
-def run(entry: Behavior, call: Call, payload: Any, decision: Decision, topic: str = "") -> Message:
-    """Run an authorised invocation within the limits of its class."""
+def run(
+    entry: Behavior, call: Call, payload: Any, decision: Decision, topic: str = "", *, within: str = ""
+) -> Message:
+    """Run an authorised invocation within the limits of its class. `within`: the caller's span on another site."""
     LIMITER.acquire(entry.declared, topic)
     try:
-        with TRACES.span(entry.declared, start=True, request=call.request_id, source=call.source):
+        with TRACES.span(
+            entry.declared,
+            start=True,
+            within=within,
+            kind="SERVER",
+            request=call.request_id,
+            source=call.source,
+            site=call.invoker.did if call.source == "peer" else "",
+            deployment=_ensemble_named(entry, call, payload) if TRACES.on else "",
+        ):
             return perform(entry, call, payload, token_chain=decision.token_keys)
     finally:
         LIMITER.release(entry.declared, topic)
+
+
+def _ensemble_named(entry: Behavior, call: Call, payload: Any) -> str:
+    """Return the id of the ensemble that the path or the request names; empty if there is none."""
+    named = payload.get("EnsembleID") if isinstance(payload, Mapping) else None
+    found = replace(call, path=entry.path).ensemble_id or named
+    return found if isinstance(found, str) else ""
 
 
 def perform(entry: Behavior, call: Call, payload: Any, *, token_chain: Iterable[str] = ()) -> Message:

@@ -108,7 +108,7 @@ def test_a_trace_has_a_behavior_its_tasks_and_the_executor(observed: Site) -> No
         key = next(iter(whole()))
         spans = {span.key: span for span in apm.spans if span.trace == key}
         start = next(span for span in spans.values() if span.name == "executor.process.start")
-        assert spans[start.parent].name.startswith("workers.tasks.")
+        assert spans[start.parent].name == "allocation_start"
         assert start.members["dms.allocation"]
         assert not any(span.failed for span in spans.values())
         wait_for(lambda: index.messages, what="lines, which go elsewhere")

@@ -22,7 +22,7 @@ class Server(ThreadingHTTPServer):
 
 
 class Span(NamedTuple):
-    """A span as it arrived."""
+    """A span as it arrived. `events`: the values of their attributes. `links`: the traces to which it refers."""
 
     name: str
     process: str
@@ -31,6 +31,9 @@ class Span(NamedTuple):
     parent: str
     failed: bool
     members: dict[str, str]
+    node: str
+    events: list[str]
+    links: list[str]
 
 
 def spans_of(content: bytes) -> list[Span]:
@@ -44,6 +47,9 @@ def spans_of(content: bytes) -> list[Span]:
             span.parent_span_id.hex(),
             span.status.code == span.status.STATUS_CODE_ERROR,
             {one.key: one.value.string_value for one in span.attributes},
+            next(one.value.string_value for one in group.resource.attributes if one.key == "dms.node"),
+            [one.value.string_value for event in span.events for one in event.attributes],
+            [link.trace_id.hex() for link in span.links],
         )
         for group in ExportTraceServiceRequest.FromString(content).resource_spans
         for scope in group.scope_spans

@@ -47,6 +47,7 @@ from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
+from deployments.tracing import following
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
 from node.logger.rules.context import about, bind
@@ -291,7 +292,10 @@ def collect(execution_id: str) -> None:
     ENDED_EARLY.discard(execution_id)
     if allocation is None or allocation.status != Allocation.Status.RUNNING:
         return
-    with bind(allocation=allocation.pk, deployment=allocation.deployment_id):
+    with (
+        bind(allocation=allocation.pk, deployment=allocation.deployment_id),
+        following("allocation_collect", allocation.deployment_id),
+    ):
         _collect(allocation)
 
 

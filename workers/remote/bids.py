@@ -25,6 +25,7 @@ from deployments.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
 from deployments.bids.services import rounds, sampling
 from deployments.models import BidRequest
 from deployments.placement.services.choice import round_suffices
+from node.logger.rules.context import inheriting
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import host
@@ -44,7 +45,7 @@ def bids_ask(
 
     `asks`: asks one site and stores its answer.
     """
-    asks = asks or bids_of
+    asks = inheriting(asks or bids_of)
     if len(peers) > NUMBERS.bid_unicast_max:
         _in_waves(request, peers, asks)
         return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -15,6 +16,7 @@ from deployments.models import Job
 from deployments.remote.services import reports
 from deployments.remote.services.ended_jobs import job_end
 from deployments.remote.services.grants import ensemble_grant, ensemble_path
+from deployments.tracing import following
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.sending import Answer, Ask, ask, ask_many, of_peer
@@ -68,7 +70,9 @@ def report_send(deployment_id: str) -> bool:
         return False
     try:
         to, timeout_s = of_peer(report.receiver()), NUMBERS.share_ask_timeout_s
-        answer = ask(to, report.behavior, report.document, timeout_s=timeout_s, rounds=1)
+        # A report that only renews the lease is no part of the deployment's trace.
+        with nullcontext() if report.digest == report.job.told else following("report", deployment_id):
+            answer = ask(to, report.behavior, report.document, timeout_s=timeout_s, rounds=1)
     except Refusal as refusal:
         return report.ended(refusal)
     return report.ended(answer)

@@ -15,7 +15,8 @@ from click.core import ParameterSource
 from django.db import close_old_connections
 
 from node.logger.rules.context import REQUEST_ID, begin
-from node.logger.rules.spans import TRACE_HEADER, TRACES
+from node.logger.rules.spans import TRACES
+from node.logger.rules.traceparent import TRACE_HEADER
 from node.status.counters import TASK_SECONDS, TASKS
 from node.wake import REQUEST_HEADER
 
@@ -51,7 +52,7 @@ def task_begins(task: Any = None, **_: Any) -> None:
     given, trace = headers.get(REQUEST_HEADER), headers.get(TRACE_HEADER)
     begin(request=given if isinstance(given, str) and REQUEST_ID.fullmatch(given) else "")
     if task is not None:
-        span = TRACES.span(task.name, within=trace) if isinstance(trace, str) else None
+        span = TRACES.span(task.name, within=trace, kind="CONSUMER") if isinstance(trace, str) else None
         if span is not None:
             span.__enter__()
         _begun[threading.get_ident()] = (time.perf_counter(), span)

@@ -11,6 +11,7 @@ from deployments.allocation.services.kept import kept_of
 from deployments.allocation.services.lifecycle import with_all
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from node.logger.rules.context import about
 from node.machine.services.hardware import record_facts, record_sample
 from node.models import Node
 from node.selectors import local_ids, local_node
@@ -73,6 +74,7 @@ def take_over() -> None:
 
 @shared_task
 @STEPS()
+@about("deployment")
 def settle(deployment_id: str) -> None:
     """Note which allocations of a deployment are up."""
     run.settle(deployment_id)
@@ -80,6 +82,7 @@ def settle(deployment_id: str) -> None:
 
 @shared_task
 @NETWORKS()
+@about("deployment")
 def prepare(deployment_id: str, executor: str) -> None:
     """Create what the deployment's allocations will share on this node, while other sites commit their parts."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
@@ -88,6 +91,7 @@ def prepare(deployment_id: str, executor: str) -> None:
 
 @shared_task
 @NETWORKS()
+@about("deployment")
 def clean_up(deployment_id: str) -> None:
     """Remove what the deployment's allocations shared on this node, such as their network."""
     if Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():

@@ -20,6 +20,7 @@ from deployments.remote.services import conversation, ended_jobs, shares
 from deployments.remote.services.grants import ensemble_grant
 from deployments.services.advance import deployment_advance
 from deployments.services.timeline import REPORT
+from deployments.tracing import follows
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services import connections
@@ -45,6 +46,7 @@ REPORTS = Part("reports", NUMBERS.reports_at_once, urgent=True)
 @shared_task(name=rounds.COLLECT)
 @ROUNDS(holder_in(BidRequest, "deployment__owner_id"))
 @alone
+@follows(BidRequest)
 def collect(request_id: int) -> None:
     """Ask all sites of a bidding round for bids at once, and close the round when every reachable site has answered."""
     request = rounds.round_begin(request_id, timezone.now())
@@ -81,6 +83,7 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
 
 @shared_task(name=shares.STEP)
 @SHARES(holder_in(Share, "site"))
+@follows(Share)
 def step(share_id: int) -> None:
     """Send the due messages to a share's site until there are no more, or the site does not answer."""
     while share := conversation.share_claim(share_id, timezone.now()):

@@ -26,6 +26,7 @@ from deployments.placement.services.choice import (
     offered_in,
     priced_of,
 )
+from node.logger.rules.context import inheriting
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.connections import bandwidth_to, rtt_to
@@ -74,7 +75,7 @@ def links_between(
     pairs = sorted(_ways(nodes))
     if not pairs:
         return []
-    measure = functools.partial(_one, ensemble_id, until, wide)
+    measure = inheriting(functools.partial(_one, ensemble_id, until, wide))
     with ThreadPoolExecutor(min(len(pairs), NUMBERS.bid_requests_at_once), "edges") as pool:
         measured = dict(zip(pairs, pool.map(measure, pairs), strict=True))
     links = []

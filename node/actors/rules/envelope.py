@@ -2,13 +2,14 @@
 
 The signature covers `dms:msg:` and the JSON of the envelope without `sig`. The reader checks it against JSON that it
 writes itself from the members it knows: unknown members are dropped, and no signature covers them.
+So `traceparent` stays outside the signature, and the original and earlier releases accept a message that has it.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from capabilities.key.rules.keys import Signer
@@ -27,11 +28,12 @@ from capabilities.rules.gojson import (
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.handle import EMPTY, Handle
+from node.logger.rules.traceparent import TRACE_HEADER, foreign_parent
 
 Payload = Mapping[str, Any] | Sequence[Any] | str | int | bool | None
 
 _SIGNED_PREFIX = b"dms:msg:"
-_MEMBERS = frozenset({"to", "be", "from", "nonce", "opt", "msg", "cap", "sig"})
+_MEMBERS = frozenset({"to", "be", "from", "nonce", "opt", "msg", "cap", "sig", TRACE_HEADER})
 _OPTIONS = frozenset({"exp", "cont", "topic"})
 _PATH_MAX = 1024
 
@@ -60,6 +62,7 @@ class Envelope:
     message: bytes | None = b""
     capabilities: bytes = b""
     signature: bytes = b""
+    traceparent: str = field(default="", compare=False)
 
     @classmethod
     def parse(cls, data: bytes, *, max_bytes: int = NUMBERS.envelope_max_bytes) -> Envelope:
@@ -91,6 +94,7 @@ class Envelope:
             bytes_of(get("msg"), "msg"),
             bytes_of(get("cap"), "cap") or b"",
             bytes_of(get("sig"), "sig") or b"",
+            foreign_parent(get(TRACE_HEADER)),
         )
         if max(len(envelope.behavior), len(envelope.reply_to), len(envelope.topic)) > _PATH_MAX:
             raise JsonFault("a behavior or topic is too long", f"At most {_PATH_MAX} characters.")
@@ -126,6 +130,7 @@ class Envelope:
             "msg": None if self.message is None else quote_bytes(self.message)[1:-1],
             **({"cap": quote_bytes(self.capabilities)[1:-1]} if self.capabilities else {}),
             **({"sig": quote_bytes(self.signature)[1:-1]} if self.signature else {}),
+            **({TRACE_HEADER: self.traceparent} if self.traceparent else {}),
         }
 
     def _unsigned(self) -> str:
@@ -143,12 +148,13 @@ class Envelope:
         return _SIGNED_PREFIX + self._unsigned().encode() + b"}"
 
     def to_json(self) -> bytes:
-        """Return the envelope as Go writes it."""
+        """Return the envelope as Go writes it, with the traceparent if it has one."""
         signature = f',"sig":{quote_bytes(self.signature)}' if self.signature else ""
-        return f"{self._unsigned()}{signature}}}".encode()
+        trace = f',"{TRACE_HEADER}":{quote(self.traceparent)}' if self.traceparent else ""
+        return f"{self._unsigned()}{signature}{trace}}}".encode()
 
     def sign(self, private_key: Signer) -> Envelope:
-        """Return the envelope signed with its sender's key. Sign last: the signature covers all other members."""
+        """Return the envelope signed with its sender's key. Sign last: the signature covers what it says."""
         if self.sender.public_key != private_key.public:
             raise EnvelopeFault(
                 "invalid_security_context",

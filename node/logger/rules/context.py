@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar, copy_context
 from functools import wraps
 from types import MappingProxyType
 from typing import Final, ParamSpec, TypeVar
@@ -14,6 +14,8 @@ IDS: Final = ("request", "deployment", "allocation", "trace")
 REQUEST_ID: Final = re.compile(r"[A-Za-z0-9._:-]{1,64}")
 _NOTHING: Final[Mapping[str, str]] = MappingProxyType({})
 _bound: ContextVar[Mapping[str, str]] = ContextVar("dms_log_ids", default=_NOTHING)
+# For a name of `about`: what continues the trace of such a thing, given a span's name and the thing's key.
+FOLLOWERS: Final[dict[str, Callable[[str, str], AbstractContextManager[None]]]] = {}
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -43,17 +45,24 @@ def bind(**ids: str) -> Iterator[None]:
 
 
 def about(name: str) -> Callable[[Callable[P, R]], Callable[P, R]]:
-    """Bind a function's first argument, a key, under `name` while it runs."""
+    """Bind a function's first argument, a key, under `name` while it runs, and continue the trace of that thing."""
 
     def decorate(function: Callable[P, R]) -> Callable[P, R]:
         @wraps(function)
         def inside(*args: P.args, **kwargs: P.kwargs) -> R:
-            with bind(**{name: str(args[0]) if args else ""}):
+            key, follow = str(args[0]) if args else "", FOLLOWERS.get(name)
+            with bind(**{name: key}), follow(function.__name__, key) if follow else nullcontext():
                 return function(*args, **kwargs)
 
         return inside
 
     return decorate
+
+
+def inheriting(function: Callable[P, R]) -> Callable[P, R]:
+    """Return `function` for other threads: it runs with the ids and in the trace of this block."""
+    here = copy_context()
+    return lambda *args, **kwargs: here.copy().run(function, *args, **kwargs)
 
 
 def begin(**ids: str) -> None:

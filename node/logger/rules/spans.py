@@ -1,8 +1,8 @@
-"""Spans of behaviors, of the tasks that they wake, and of calls to executors, in OpenTelemetry's form.
+"""Spans of behaviors, of the tasks that they wake, of messages and of calls to executors, in OpenTelemetry's form.
 
-A behavior starts a trace; everything else only adds to one, so that periodic tasks leave none. A process loads
-OpenTelemetry's exporter only when traces are switched on. Spans have names, ids and codes. They have no texts of
-errors, which may contain what a person typed.
+A behavior starts a trace, or continues that of the site that calls it. Everything else only adds to one, so that
+periodic tasks leave none. A process loads OpenTelemetry only when traces are switched on. Spans have names, ids and
+codes. They have no texts of errors, which may contain what a person typed.
 """
 
 from __future__ import annotations
@@ -10,29 +10,52 @@ from __future__ import annotations
 import contextvars
 import logging
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
+from capabilities.rules.cache import Recent
+from capabilities.rules.gojson import well_formed
 from capabilities.rules.numbers import NUMBERS
 from node.logger.rules.context import bind, bound
 from node.logger.rules.lines import Writer, hidden, process_name
 from node.logger.rules.settings import LoggerConfig
+from node.logger.rules.traceparent import TRACE_HEADER, trace_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
+    from opentelemetry.trace import Span
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 logger = logging.getLogger(__name__)
-# The current span as a W3C traceparent: version, trace, span, flags. Wake-ups carry it to other processes.
-_current: Final = contextvars.ContextVar("dms_trace", default="")
-# https://www.w3.org/TR/trace-context/#traceparent-header
-TRACE_HEADER: Final = "traceparent"
+_current: Final[contextvars.ContextVar[_Open | None]] = contextvars.ContextVar("dms_trace", default=None)
 _LIBRARY: Final = "opentelemetry"
 FAULT_STATUS: Final = 500
+# Some attributes repeat what another site has sent.
+VALUE_MAX: Final = 256
+TRACES_COUNTED: Final = 10_000
 T = TypeVar("T")
+Kind = Literal["INTERNAL", "CLIENT", "SERVER", "CONSUMER"]
+
+
+@dataclass(slots=True)
+class _Open:
+    """A span that has begun, with the id of its trace and its parent in this process."""
+
+    span: Span
+    trace: str
+    outer: _Open | None
+    kept: bool = False
+
+    def keep(self) -> None:
+        """Have this span sent when it ends, and its parents with it."""
+        self.kept = True
+        if self.outer is not None:
+            self.outer.keep()
 
 
 class Traces:
@@ -42,6 +65,7 @@ class Traces:
         self._to: tuple[str, str, int] = ("", "", 0)
         self._provider: TracerProvider | None = None
         self._lock = threading.Lock()
+        self._sizes: Recent[str, int] = Recent(TRACES_COUNTED)
         self.sent = 0
         self.dropped = 0
         self.fault = ""
@@ -97,30 +121,54 @@ class Traces:
             logger.warning("traces cannot be sent to %s: %s", url, self.fault)
         self.dropped += spans
 
+    @property
+    def on(self) -> bool:
+        """Whether this process sends spans."""
+        return self._provider is not None
+
     @contextmanager
-    def span(self, name: str, *, start: bool = False, within: str = "", **members: str) -> Iterator[None]:
-        """Measure the block as a part of the current trace, or of the one `within`; `start`: begin one if need be."""
-        within = within or _current.get()
-        provider = self._provider
-        if provider is None or not (start or within):
+    def span(
+        self,
+        name: str,
+        *,
+        start: bool = False,
+        within: str = "",
+        kind: Kind = "INTERNAL",
+        quiet: bool = False,
+        **members: str,
+    ) -> Iterator[None]:
+        """Measure the block as a part of the current trace, or of the one `within`; `start`: begin one if need be.
+
+        A `quiet` span is sent only if something comes of it (`keep`), so that a sweep may look as often as it likes.
+        """
+        provider, outer = self._provider, _current.get()
+        if provider is None or not (start or within or outer):
             yield
             return
-        from opentelemetry.trace import format_span_id, format_trace_id
-        from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
-        from opentelemetry.trace.status import Status, StatusCode
+        from opentelemetry.context import Context
+        from opentelemetry.trace import Link, SpanKind, Status, StatusCode, set_span_in_context
 
+        links = []
+        if outer is not None and within and trace_of(within) != outer.trace:
+            links, outer = [Link(outer.span.get_span_context())], None
+        parent = set_span_in_context(outer.span) if outer else _propagator().extract({TRACE_HEADER: within})
+        if (self._sizes.get(outer.trace if outer else trace_of(within)) or 0) >= NUMBERS.trace_spans_max:
+            if not start:
+                with _inside(None):
+                    yield
+                return
+            parent, outer = Context(), None
         span = provider.get_tracer("dmsweb").start_span(
-            name,
-            context=TraceContextTextMapPropagator().extract({TRACE_HEADER: within}),
-            attributes={f"dms.{key}": value for key, value in {**bound(), **members}.items() if value},
+            name, parent, SpanKind[kind], _attributes({**bound(), **members}), links
         )
-        ids = span.get_span_context()
-        trace = format_trace_id(ids.trace_id)
-        token = _current.set(f"00-{trace}-{format_span_id(ids.span_id)}-01")
+        opened = _Open(span, f"{span.get_span_context().trace_id:032x}", outer)
         try:
-            with bind(trace=trace):
+            with _inside(opened), bind(trace=opened.trace):
+                if not quiet:
+                    keep()
                 yield
         except BaseException as error:
+            opened.keep()
             # A refusal is an answer, and no fault of this site.
             code = str(getattr(error, "code", "") or getattr(error, "cause", "") or type(error).__name__)
             span.set_attribute("dms.error", code)
@@ -128,8 +176,9 @@ class Traces:
                 span.set_status(Status(StatusCode.ERROR, code))
             raise
         finally:
-            _current.reset(token)
-            span.end()
+            if opened.kept:
+                self._sizes.put(opened.trace, (self._sizes.get(opened.trace) or 0) + 1)
+                span.end()
 
 
 class _Faults(logging.Handler):
@@ -147,8 +196,57 @@ TRACES: Final = Traces()
 
 
 def carried() -> str:
-    """Return the current span for `within` in another thread or process; empty outside of a trace."""
-    return _current.get()
+    """Return the current span as a traceparent, for a wake-up, a message or a row; empty outside of a trace."""
+    if (opened := _current.get()) is None:
+        return ""
+    from opentelemetry.trace import set_span_in_context
+
+    opened.keep()
+    carrier: dict[str, str] = {}
+    _propagator().inject(carrier, set_span_in_context(opened.span))
+    return carrier.get(TRACE_HEADER, "")
+
+
+def keep() -> None:
+    """Note that something has come of the current span."""
+    if opened := _current.get():
+        opened.keep()
+
+
+def happened(what: str, **members: str) -> None:
+    """Add an event to the current span."""
+    if opened := _current.get():
+        opened.keep()
+        opened.span.add_event(what, _attributes(members))
+
+
+def label(*, within: str = "", **members: str) -> None:
+    """Add what has become known to the current span and those around it; `within`: only if they are of that trace."""
+    opened = _current.get()
+    while opened is not None and (not within or opened.trace == trace_of(within)):
+        if opened.span.is_recording():
+            opened.span.set_attributes(_attributes(members))
+        opened = opened.outer
+
+
+def _attributes(members: Mapping[str, str]) -> dict[str, str]:
+    return {f"dms.{key}": well_formed(value[:VALUE_MAX]) for key, value in members.items() if value}
+
+
+def _propagator() -> TraceContextTextMapPropagator:
+    """Return the propagator of W3C's trace context alone. The library's default one would carry baggage, too."""
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    return TraceContextTextMapPropagator()
+
+
+@contextmanager
+def _inside(opened: _Open | None) -> Iterator[None]:
+    token = _current.set(opened)
+    try:
+        yield
+    finally:
+        _current.reset(token)
 
 
 def measured(what: T, kind: str, *methods: str) -> T:

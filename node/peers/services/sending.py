@@ -8,7 +8,7 @@ import random
 import time
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
@@ -19,9 +19,11 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from node.actors.actor import local_actor
+from node.actors.registry import REGISTRY
 from node.actors.rules.envelope import Envelope, Payload
 from node.actors.rules.handle import Handle, HandleFault
 from node.actors.rules.inboxes import reply_read
+from node.logger.rules.spans import TRACES, carried, happened
 from node.models import Peer
 from node.outside import transport_of
 from node.peers.exclusions import check_not_blocked, check_not_ended
@@ -201,7 +203,7 @@ def ask(
     """
     question = _question(to, behavior, payload, timeout_s, ahead_ns)
     with recording_failure(to):
-        return _heard(to, question, carry(to, question.to_json(), "invoke", timeout_s, rounds))
+        return _heard(to, question, _put(to, question, timeout_s, rounds))
 
 
 def ask_many(asks: Sequence[Ask], *, timeout_s: float) -> Generator[tuple[Ask, Answer | Refusal], None, None]:
@@ -222,7 +224,7 @@ def ask_many(asks: Sequence[Ask], *, timeout_s: float) -> Generator[tuple[Ask, A
     # There may be fewer threads than questions: sites that answered last time go first.
     ready.sort(key=lambda item: item[1].peer is not None and item[1].peer.state == "unreachable")
     yield from refused
-    work = [partial(carry, to, question.to_json(), "invoke", timeout_s) for _, to, question in ready]
+    work = [partial(_put, to, question, timeout_s) for _, to, question in ready]
     for index, future in at_once(work, timeout_s):
         one, to, question = ready[index]
         try:
@@ -252,8 +254,18 @@ def _question(
     )
 
 
-def _heard(to: Destination, question: Envelope, carried: tuple[bytes, str, float]) -> Answer:
-    data, address, rtt_ms = carried
+def _put(to: Destination, question: Envelope, timeout_s: float, rounds: int = 0) -> tuple[bytes, str, float]:
+    """Carry a question in a span of its own, which is the parent of the other site's."""
+    entry = REGISTRY.get(question.behavior) if TRACES.on else None
+    with TRACES.span(f"ask {entry.declared}" if entry else "ask", kind="CLIENT", site=to.handle.did):
+        envelope = replace(question, traceparent=carried()).to_json()
+        data, address, rtt_ms = carry(to, envelope, "invoke", timeout_s, rounds)
+        happened("answered", transport="libp2p" if is_multiaddr(address) else "https")
+        return data, address, rtt_ms
+
+
+def _heard(to: Destination, question: Envelope, came: tuple[bytes, str, float]) -> Answer:
+    data, address, rtt_ms = came
     said = answered(data, question)
     if to.peer is not None:
         peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
