@@ -35,6 +35,7 @@ from deployments.template.views import beginning, form_of, values_in
 from deployments.translate import Translation, services_of, translate
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
+from node.machine.rules.ledger import STORED
 from node.machine.selectors import WINDOWS
 from node.machine.services.ports import lowest_port
 from node.pages.requests import demand, invoke, refusals_told
@@ -44,7 +45,7 @@ INFO = "/dms/node/deployment/info"
 LIST = "/dms/node/deployment/list"
 NEW = "/dms/node/deployment/new"
 PLAN = "/dms/node/deployment/plan"
-PLAN_ORDER = ("needed", "free", "allocated", "committed", "volumes", "images", "used_by_others", "onboarded")
+PLAN_ORDER = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
 SHUTDOWN = "/dms/node/deployment/shutdown"
 START = "/dms/node/deployment/start"
 ALLOCATION_ACTS = {"restart": "restarted", "stop": "stopped"}
@@ -309,6 +310,7 @@ def _plan(request: HttpRequest) -> HttpResponse:
         "needed": "needed in total",
         "volumes": "held by volumes",
         "images": "held by images",
+        "kept_containers": "held by kept containers",
         "used_by_others": "used by others on the machine",
     }
     amounts += [(words.get(name, name), answer["totals"][name]) for name in PLAN_ORDER]

@@ -27,6 +27,7 @@ from node.models import (
     ForeignContainer,
     Image,
     Invitation,
+    KeptContainer,
     LoggerSettings,
     NetworkHost,
     Node,
@@ -192,6 +193,15 @@ class PortReservationAdmin(ReadOnlyAdmin):
     list_display = ["port", "node", "allocation_id", "created_at"]
     list_select_related = ["node"]
     search_fields = ["=port", "allocation_id"]
+
+
+@admin.register(KeptContainer)
+class KeptContainerAdmin(ReadOnlyAdmin):
+    """Ended containers that stay on the nodes."""
+
+    list_display = ["allocation_id", "node", "owner", "size_bytes", "measured_at"]
+    list_select_related = ["node", "owner"]
+    search_fields = ["allocation_id"]
 
 
 @admin.register(UsageSample)

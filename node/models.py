@@ -233,6 +233,27 @@ class PortReservation(models.Model):
         return f"{self.node}:{self.port}"
 
 
+class KeptContainer(models.Model):
+    """An ended container or sandbox that stays on a node, with the size of its files.
+
+    The row stays while a further attempt runs in it, but counts only while its allocation has no line in the ledger.
+    """
+
+    node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="kept_containers")
+    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="kept_containers")
+    deployment_id = models.CharField(max_length=64, db_index=True)
+    allocation_id = models.CharField(max_length=255)
+    executor = models.CharField(max_length=16)
+    size_bytes = models.BigIntegerField(help_text="What it has written outside volumes.")
+    measured_at = models.DateTimeField(default=timezone.now, editable=False)
+
+    class Meta:
+        constraints = [models.UniqueConstraint(fields=["allocation_id", "node"], name="container_kept_once")]
+
+    def __str__(self) -> str:
+        return f"container of {self.allocation_id}"
+
+
 class UsageSample(models.Model):
     """The use of the machine by all programs at one moment."""
 

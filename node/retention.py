@@ -33,6 +33,7 @@ RULES: list[Rule] = [
         model="node.PortReservation",
         why="deleted when its allocation releases it; at most one for each port",
     ),
+    Stays(model="node.KeptContainer", why="at most one for each allocation; deleted with its container"),
     Stays(
         model="node.ForeignContainer",
         why=f"one for each external container, {NUMBERS.foreign_containers_max} at most; deleted with it",

@@ -111,6 +111,7 @@ def tried(file: Path, *words: str, keep: bool = False) -> Outcome:
         found.ports = {text: answers(*place) for text, place in published(file).items()}
         if not keep:
             dms("shutdown", answer["id"], "--wait")
+            dms("delete", answer["id"])  # its containers would stay, and count as disk
     return found
 
 

@@ -350,7 +350,7 @@ class Numbers(BidNumbers):
     # Retention by age, and by number for tables that other sites or people can fill.
     node_events_max: int = 100_000
     deployment_kept_s: float = 90 * 86_400.0  # after its end; 0: until a person deletes it
-    crashed_kept_s: float = 86_400.0  # the container of a crashed service, after the end of its deployment
+    crashed_kept_s: float = 90 * 86_400.0  # the container of a crashed service, after its deployment's end
     deployment_events_max: int = 5_000
     deployment_rounds_max: int = 50
     attempts_max: int = 1_000

@@ -33,6 +33,7 @@ from deployments.models import (
     AllocationTombstone,
 )
 from deployments.selectors import allocations_visible_to, demand_on, tombstones_visible_to
+from node.machine.services.kept import kept_size
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import listed, page_of
 from node.pages.verbs import Members, Verb, Verbs
@@ -56,6 +57,12 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
     )
     standing = serializers.CharField(
         read_only=True, help_text="The status, or `node lost` while its node is lost."
+    )
+
+    kept_bytes = serializers.IntegerField(
+        read_only=True,
+        default=0,
+        help_text="The files in its ended container on a node of this site; they go with the deployment.",
     )
 
     def get_site_name(self, row: Allocation) -> str:
@@ -100,6 +107,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "health_failures",
             "health_checked_at",
             "notes",
+            "kept_bytes",
             "attempt",
             "up_at",
             "early_ends",
@@ -178,12 +186,13 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
         "node__site": ["exact"],
         "deployment__site": ["exact"],
     }
-    ordering_fields: ClassVar = ["created_at", "started_at", "name", "status", "level"]
+    ordering_fields: ClassVar = ["created_at", "started_at", "name", "status", "level", "kept_bytes"]
     search_fields: ClassVar = ["id", "name", "dns_name"]
     ordering: ClassVar = ["-created_at", "pk"]
 
     def get_queryset(self) -> QuerySet[Allocation]:
         rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
+        rows = rows.annotate(kept_bytes=kept_size())
         left_out = (*under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
         return rows.defer("spec", *left_out) if self.action == "list" else rows
 

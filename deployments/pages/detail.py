@@ -33,6 +33,8 @@ from deployments.queue.services.queue import Place, standing
 from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.volume.unnamed import going_with
+from node.machine.services.kept import kept_size
+from node.models import KeptContainer
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
@@ -115,7 +117,13 @@ class DeploymentPage:
         return (
             f"This deletes its {self.events_total} events, {self.bids.total} bids and the logs and samples of "
             f"{allocations} for good. A short record of each started allocation stays: who ran what, where and when."
+            f"{' The files in its kept containers go, too.' if self.keeps_files else ''}"
         ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
+
+    @property
+    def keeps_files(self) -> bool:
+        """Whether a container of the deployment stays on a node of this site."""
+        return KeptContainer.objects.filter(deployment_id=self.deployment.pk).exists()
 
     @property
     def before_running(self) -> bool:
@@ -146,7 +154,7 @@ def deployment_page(
 
     `kind` limits the timeline to events of that kind. `asked` selects the bids, as in `bids_of`.
     """
-    rows = deployment.allocations.select_related("node")
+    rows = deployment.allocations.select_related("node").annotate(kept_bytes=kept_size())
     # Only the page of a job shows the granted resources, which `spec` holds.
     allocations = list((rows if deployment.site else rows.defer("spec"))[:ALLOCATIONS_SHOWN])
     total = len(allocations)

@@ -32,7 +32,8 @@ class PlanResponse(Message):
     )
     allocations: list[dict[str, Any]] = Field(description="The resources that each allocation needs.")
     totals: dict[str, Any] = Field(
-        description="needed, and the ledger: onboarded, allocated, committed, volumes, images, free, used_by_others."
+        description="needed, and the ledger: onboarded, allocated, committed, volumes, images, kept_containers, free, "
+        "used_by_others."
     )
     price: dict[str, Any] = Field(
         default_factory=dict,

@@ -23,7 +23,7 @@ RUNTIME_MAX_S: Final = 100 * 365 * 86_400.0  # longer times would lead to dates 
 
 @dataclass(frozen=True, slots=True)
 class Amounts:
-    """The total use of an account: the resources of its unfinished deployments, and the disk space of its volumes."""
+    """The total use of an account: its unfinished deployments, and the disk of its volumes and kept containers."""
 
     deployments: int = 0
     cpu_centicores: int = 0
@@ -141,29 +141,45 @@ KINDS: Final = (
 
 
 def broken(
-    limits: Limits, used: Amounts, added: Amounts, running_time_s: float | None, *, volumes_bytes: int = 0
+    limits: Limits,
+    used: Amounts,
+    added: Amounts,
+    running_time_s: float | None,
+    *,
+    volumes_bytes: int = 0,
+    kept_bytes: int = 0,
 ) -> tuple[Reason, ...]:
     """Return one reason, with all numbers, for each limit that `used` and `added` together would exceed.
 
-    `volumes_bytes` is the part of the used disk space that volumes take. Only deleting them frees it.
+    `volumes_bytes` and `kept_bytes` are the parts of the used disk space that volumes and kept containers take. Only
+    deleting them frees it.
     """
+    stored = [
+        (volumes_bytes, "volumes", f"delete volumes that you do not need ({DMS} volume list), "),
+        (
+            kept_bytes,
+            "kept containers",
+            f"delete stopped deployments ({DMS} get allocations --sort=-kept_bytes), ",
+        ),
+    ]
     reasons = []
     for kind in KINDS[:-1]:
         limit: int | None = getattr(limits, kind.field)
         have, more = getattr(used, kind.field), getattr(added, kind.field)
         if limit is None or have + more <= limit or not more:
             continue
-        kept = volumes_bytes if kind.field == "disk_bytes" else 0
-        in_volumes = f" ({kind.show(kept)} of it in volumes)" if kept else ""
+        parts = [part for part in stored if part[0] and kind.field == "disk_bytes"]
+        places = ", ".join(f"{kind.show(size)} of it in {place}" for size, place, _ in parts)
+        where = f" ({places})" if places else ""
         reasons.append(
             Reason(
                 check=f"quota.{kind.noun.lower()}",
-                message=f"quota of {kind.noun}: {kind.show(have)} used{in_volumes}, {kind.show(more)} wanted, "
+                message=f"quota of {kind.noun}: {kind.show(have)} used{where}, {kind.show(more)} wanted, "
                 f"{kind.show(limit)} allowed",
                 path=kind.field,
                 needed=kind.show(more),
                 available=kind.show(max(0, limit - have)),
-                hint=(f"delete volumes that you do not need ({DMS} volume list), " if kept else "")
+                hint="".join(hint for _, _, hint in parts)
                 + "shut down a deployment, request less, or ask an administrator for a higher limit",
             )
         )

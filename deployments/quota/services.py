@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from django.db import transaction
-from django.db.models import Q
+from django.db.models import Q, Sum
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
@@ -15,6 +15,7 @@ from deployments.models import Deployment, Quota
 from deployments.queue.rules.demand import Demand
 from deployments.quota.rules import Amounts, Limits, broken
 from deployments.rules import states
+from node.models import KeptContainer
 from node.pages.live import changed
 from node.volume.services import volumes_of
 
@@ -34,19 +35,27 @@ def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
 
 
 def used_by(owners: Iterable[Identity], *, without: str = "", succeeds: str = "") -> dict[int, Amounts]:
-    """Return the resources that each owner's unfinished deployments and volumes use, read with two queries.
+    """Return the resources that each owner's unfinished deployments, volumes and kept containers use.
 
     Do not count the deployment `without`, nor those called `succeeds` that are being stopped.
     """
     people = list(owners)
-    volumes = volumes_of(people)
-    found = {owner.pk: Amounts(disk_bytes=volumes.get(owner.pk, 0)) for owner in people}
+    volumes, kept = volumes_of(people), _kept_by(people, without)
+    found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept.get(one.pk, 0)) for one in people}
     rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED).exclude(pk=without)
     if succeeds:
         rows = rows.exclude(stop_wanted=True, name=succeeds)
     for row in rows.only("owner_id", "demand").iterator():
         found[row.owner_id] += Amounts.of(demand_in(row))
     return found
+
+
+def _kept_by(owners: list[Identity], without: str) -> dict[int, int]:
+    """Return the bytes in each owner's kept containers. The demand of an unfinished deployment covers its own."""
+    unfinished = Deployment.objects.filter(owner__in=owners, status__in=states.UNFINISHED)
+    rows = KeptContainer.objects.filter(owner__in=owners, node__left_at=None).exclude(deployment_id=without)
+    rows = rows.exclude(deployment_id__in=unfinished.values("pk"))
+    return dict(rows.values_list("owner").annotate(sum=Sum("size_bytes")))
 
 
 def demand_in(deployment: Deployment) -> Demand:
@@ -73,7 +82,8 @@ def quota_reasons(
         return ()
     used = used_by([owner], without=without, succeeds=succeeds)[owner.pk]
     volumes = volumes_of([owner]).get(owner.pk, 0)
-    return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes)
+    kept = _kept_by([owner], without).get(owner.pk, 0)
+    return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept)
 
 
 def enforce(

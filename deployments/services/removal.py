@@ -31,6 +31,7 @@ from deployments.rules import states
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
 from deployments.volume.unnamed import unnamed_drop
+from node.machine.services.kept import kept_drop
 from node.wake import node_queue, wake
 
 TAKE_AWAY = "workers.tasks.removal.take_away"
@@ -68,6 +69,7 @@ def _mark(keys: list[str], actor: str) -> int:
         usage_keep([row.pk for row in rows], timezone.now())
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
+        kept_drop(deployment_id__in=[row.pk for row in rows])
         begun = Allocation.objects.filter(deployment__in=rows).filter(
             Q(attempt__gt=0) | Q(started_at__isnull=False)
         )

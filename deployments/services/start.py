@@ -50,7 +50,7 @@ def deployment_start(
         owner, ensemble = deployment.owner, Ensemble.from_document(deployment.ensemble)
         refuse_unready(owner, deployment.orchestrator, ensemble)
         refuse_second_writer(owner, deployment.name, ensemble)
-        enforce(owner, demand_in(deployment), running_time_s=ensemble.max_runtime_s or None)
+        enforce(owner, demand_in(deployment), without=pk, running_time_s=ensemble.max_runtime_s or None)
         rows = list(deployment.allocations.select_related("node"))
         starting = _starting(rows, chosen)
         _reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)), now)

@@ -31,6 +31,7 @@ from node.machine.services.hardware import node_event
 from node.models import Node
 from node.selectors import host_node
 from node.workers import services as presence
+from workers.allocation.reconciliation import unwanted_remove
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 
@@ -82,6 +83,7 @@ def leave_site() -> str:
     call = Call(invoker=node.identity, node=node, now=now, source="cli")
     if onboarding.status(node):
         onboarding.offboard(call)
+    unwanted_remove(node)  # the worker is stopped next, maybe before it has removed the kept containers
     presence.leave(node, now)
     node_event(node, "presence", "has left the site")
     return node.name

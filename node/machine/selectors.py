@@ -10,7 +10,7 @@ from typing import Any, Final
 from capabilities.models import Identity
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import GpuUse, HardwareFacts
-from node.machine.rules.ledger import LedgerView
+from node.machine.rules.ledger import STORED, LedgerView
 from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import ForeignContainer, Node, Reservation, UsageSample
@@ -40,21 +40,19 @@ def meters(view: LedgerView, facts: HardwareFacts, sample: UsageSample | None) -
 
     def reading(label: str, name: str, unit: str) -> Meter:
         total, ours, promised = (getattr(part, name) for part in (offered, allocated, committed))
-        kept, images = getattr(view.volumes, name), getattr(view.images, name)
+        stored = {kind: getattr(getattr(view, kind), name) for kind in STORED}
+        held = sum(stored.values())
         beside = max(0, getattr(facts, name) - total)
         over = view.over_ram_bytes if name == "ram_bytes" else 0
-        others = (
-            max(0, getattr(used, name) - ours - over - kept - images - beside) if sample is not None else 0
-        )
-        others = min(others, max(0, total - ours - promised - kept - images))
+        others = max(0, getattr(used, name) - ours - over - held - beside) if sample is not None else 0
+        others = min(others, max(0, total - ours - promised - held))
         measure = "hundredths of a core" if unit == "cores" else "bytes"
         exact = (
             f"{ours:,} of {total:,} {measure} allocated, {promised:,} committed, "
-            + (f"{kept:,} in volumes, " if kept else "")
-            + (f"{images:,} in images, " if images else "")
+            + "".join(f"{size:,} in {kind.replace('_', ' ')}, " for kind, size in stored.items() if size)
             + f"{others:,} used by others"
         )
-        return Meter(label, total, ours, promised, others, unit, exact, kept, images)
+        return Meter(label, total, ours, promised, others, unit, exact, **stored)
 
     return [
         reading("CPU", "cpu_centicores", "cores"),

@@ -17,6 +17,7 @@ from prometheus_client.registry import Collector
 
 from node.logger.rules.sender import QUEUE
 from node.machine.rules.hardware import GpuUse
+from node.machine.rules.ledger import STORED
 from node.machine.services.ledger import ledger
 from node.models import Node
 from node.selectors import latest_sample, local_node
@@ -54,8 +55,8 @@ def machine_metrics(node: Node) -> Iterator[Metric]:
         memory.add_metric([state], amount.ram_bytes)
         disk.add_metric([state], amount.disk_bytes)
         gpus.add_metric([state], len(amount.gpus))
-    disk.add_metric(["volumes"], view.volumes.disk_bytes)
-    disk.add_metric(["images"], view.images.disk_bytes)
+    for state in STORED:
+        disk.add_metric([state], getattr(view, state).disk_bytes)
     yield from (cores, memory, disk, gpus)
     sample = latest_sample(node)
     if sample is not None:

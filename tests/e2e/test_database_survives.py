@@ -92,9 +92,9 @@ def test_every_row_is_still_there(
 
     was = before("stop")
     site.cli("stop", "shop", "--wait")
-    assert client.containers.list(all=True) == []
+    assert [one.status for one in client.containers.list(all=True)] == ["exited"]
     site.cli("start", "shop")
-    after(was, same_container=False)
+    after(was, same_container=True)
 
     was = before("engine")
     engine.end()
@@ -111,4 +111,7 @@ def test_every_row_is_still_there(
     site.cli("stop", "shop", "--wait")
     site.cli("prune", "--all")
     wait_for(lambda: not list(site.home.glob("work/volumes/*/*")), what="the volume's deletion")
-    assert (client.containers.list(all=True), client.volumes.list()) == ([], [])
+    wait_for(
+        lambda: not client.containers.list(all=True, ignore_removed=True), what="the containers' removal"
+    )
+    assert client.volumes.list() == []

@@ -16,12 +16,12 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import KEEP
 from deployments.files.services import results_left
 from deployments.models import Allocation
 from deployments.outside import Command
 from deployments.rules import states
 from deployments.services.advance import deployment_advance
+from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.integration.test_log_to_its_end import executor, node
 from tests.integration.test_reconcile import ended, eventually
@@ -48,7 +48,7 @@ def tight(monkeypatch: pytest.MonkeyPatch) -> None:
 def started(node: Node, executor: str, owner: Identity | None = None) -> Allocation:
     execution: dict[str, Any] = {"type": executor, "cmd": ["sh", "-c", SCRIPT]}
     if executor == "docker":
-        execution |= {"image": REFERENCE, KEEP: True}
+        execution |= {"image": REFERENCE}
     resources = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
     one = world.allocation(
         "task", resources=resources, executor=executor, execution=execution, results=["/work/out"]
@@ -94,9 +94,11 @@ def test_results_over_the_limit_can_be_copied_until_their_time_is_over(node: Nod
     assert [one.state for one in listed] == [State.EXITED]
     compare(node)
     assert copied(row) == (WHOLE, 0)
+    assert 8_000_000 <= ledger(node).kept_containers.disk_bytes < 9_000_000
     Allocation.objects.update(ended_at=timezone.now() - timedelta(seconds=NUMBERS.log_kept_s + 1))
     compare(node)
     assert not stays(row) and results_left(row).held == []
+    assert ledger(node).kept_containers.disk_bytes == 0
     assert copied(row) == ({"out": 0, "out/small": 6}, 1)
 
 

@@ -21,11 +21,18 @@ from deployments.allocation.services.control import (
     allocation_stop_ask,
 )
 from deployments.logs.rules.query import LogQuery
-from deployments.models import Deployment
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
+from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
+from node.actors.registry import Call
+from node.machine.services import kept
+from node.machine.services.ledger import ledger
+from node.machine.services.onboarding import offboard
+from node.models import KeptContainer
+from node.wake import node_queue
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
@@ -33,9 +40,11 @@ from workers.allocation import reconciliation
 from workers.executors.base import ExecutionRequest, ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.rules.container import container_name
+from workers.tasks.execute import remove_unwanted
 
 __all__ = ["site"]
 
+MIB = 1 << 20
 # It counts its starts on its own disk and in a file of the ensemble.
 COUNT = """echo x >> /starts; echo x >> /given; n=$(grep -c x /starts)
 echo "start $n, $(grep -c . /given) lines"; echo "error $n" >&2"""
@@ -158,7 +167,7 @@ def shut_down(site: Site, deployment: Deployment) -> None:
 
 
 @pytest.mark.django_db(transaction=True)
-def test_the_container_stays_while_its_deployment_runs_and_goes_with_it(site: Site) -> None:
+def test_the_container_stays_through_a_crash_a_restart_and_a_stop_of_its_service(site: Site) -> None:
     deployment = site.deploy({"db": service(), "other": container("sleep", "600")})
     asked = {"actor": "", "name": "alice"}
     has_started(site, deployment, 1, times=1)
@@ -183,7 +192,8 @@ def test_the_container_stays_while_its_deployment_runs_and_goes_with_it(site: Si
 
     stop()
     shut_down(site, deployment)
-    assert site.docker.executions(site.node.identity.did) == []
+    (left,) = site.docker.executions(site.node.identity.did)
+    assert left.allocation_id == row(deployment, "db").pk
 
 
 def crashed(site: Site, owner: Identity) -> Deployment:
@@ -220,19 +230,83 @@ def test_the_last_service_starts_again_with_its_files_after_a_crash(
 
     shut_down(site, deployment)
     site.docker.stand_by(wanted=False)
-    assert site.docker.executions(did) == []
 
 
 @pytest.mark.django_db(transaction=True)
-@pytest.mark.parametrize("then", ["deleted", "deployed again", "a day later"])
-def test_the_container_of_a_crashed_service_does_not_stay_for_ever(site: Site, then: str) -> None:
-    deployment = crashed(site, owner := world.make_owner())
+def test_the_container_of_a_crashed_service_goes_when_its_time_is_over(site: Site) -> None:
+    crashed(site, world.make_owner())
     (left,) = site.docker.executions(site.node.identity.did)
-    if then == "deleted":
-        deployments_delete([deployment.pk], actor="")
-    elif then == "deployed again":
-        world.submit(site.node, owner, world.ensemble({"db": service()}), name="shop")
-    else:
-        Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
+    Deployment.objects.update(completed_at=timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s))
     reconciliation.compare(site.node)
     assert site.docker.inspect(left.execution_id).state is State.GONE
+    assert not KeptContainer.objects.exists()
+
+
+def stopped(site: Site) -> Deployment:
+    """Return a deployment that was stopped after its service had written 2 MiB."""
+    deployment = site.deploy({"db": service()})
+    has_started(site, deployment, 1, times=1)
+    inside(site, deployment, f"head -c {2 * MIB} /dev/zero > /large")
+    shut_down(site, deployment)
+    return deployment
+
+
+def kept_mib(site: Site) -> int:
+    return ledger(site.node).kept_containers.disk_bytes // MIB
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_stopped_deployment_keeps_its_files_but_no_network(site: Site) -> None:
+    deployment, did = stopped(site), site.node.identity.did
+    assert kept_mib(site) == 2
+    reconciliation.compare(site.node)
+    assert (kept_mib(site), site.docker.deployments(did)) == (2, [])
+
+    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    assert kept_mib(site) == 0
+    shut_down(site, deployment)  # before its second attempt has begun
+    reconciliation.compare(site.node)
+    assert kept_mib(site) == 2
+
+    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    has_started(site, deployment, 3, times=2)
+    assert kept_mib(site) == 0
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_comparison_mends_the_count_of_kept_containers(site: Site) -> None:
+    deployment = stopped(site)
+    KeptContainer.objects.all().delete()
+    reconciliation.compare(site.node)
+    assert kept_mib(site) == 2
+    site.docker.remove(row(deployment, "db").execution_id)
+    reconciliation.compare(site.node)
+    assert not KeptContainer.objects.exists()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_container_that_ran_on_while_its_node_was_lost_is_stopped_and_kept(site: Site) -> None:
+    deployment = site.deploy({"db": service()})
+    has_started(site, deployment, 1, times=1)
+    world.ended(row(deployment, "db"), "completed")
+    Allocation.objects.update(status="terminated")
+    reconciliation.unwanted_remove(site.node)
+    wait_for(lambda: site.docker.executions(site.node.identity.did)[0].state is State.EXITED, "its end")
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("then", ["deleted", "offboarded"])
+def test_the_node_is_told_at_once_to_remove_a_kept_container(
+    site: Site, then: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    deployment = stopped(site)
+    woken: list[tuple[str, str]] = []
+    monkeypatch.setattr(kept, "wake", lambda task, queue: woken.append((task, queue)))
+    if then == "deleted":
+        deployments_delete([deployment.pk], actor="")
+    else:
+        offboard(Call(invoker=site.node.identity, node=site.node, now=timezone.now(), source="cli"))
+    assert woken == [(remove_unwanted.name, node_queue(site.node.pk))]
+    remove_unwanted()
+    assert site.docker.executions(site.node.identity.did) == []
+    assert not KeptContainer.objects.exists()

@@ -10,11 +10,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import datetime
 
 from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
-from deployments.allocation.services.kept import containers_kept, held, kept_of
+from deployments.allocation.services.kept import containers_kept, kept_of
 from deployments.allocation.services.lifecycle import drop_leases, unfinished_on
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.models import Allocation, Deployment
@@ -28,6 +29,7 @@ from node.models import Node
 from node.selectors import onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
+from workers.allocation.kept import kept_compare
 from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect, settle
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
@@ -110,9 +112,9 @@ def compare(node: Node) -> None:
         held_expire(node, timezone.now())
     for name, executor in executors(node.identity.did).items():
         try:
-            listed = executor.executions(node.identity.did)
+            listed_at, listed = timezone.now(), executor.executions(node.identity.did)
             _collect_ended(node, name, listed)
-            _remove_orphans(executor, node, listed)
+            _remove_orphans(executor, node, listed, listed_at)
             _remove_shared(executor, node)
         except ExecutorError as error:
             logger.warning("listing the executions of %s: %s", name, error.detail)
@@ -130,10 +132,11 @@ def stand_by(node: Node, *, wanted: bool) -> None:
 
 
 def unwanted_remove(node: Node) -> None:
-    """Remove the executions that no row wants: while this node was lost, another one may have taken over its work."""
+    """Remove the executions that no row wants: their deployment is deleted, or another node has taken their work."""
     for name, executor in executors(node.identity.did).items():
         try:
-            _remove_orphans(executor, node, executor.executions(node.identity.did))
+            listed_at, listed = timezone.now(), executor.executions(node.identity.did)
+            _remove_orphans(executor, node, listed, listed_at)
         except ExecutorError as error:
             logger.warning("listing the executions of %s: %s", name, error.detail)
 
@@ -146,20 +149,22 @@ def _collect_ended(node: Node, name: str, listed: Iterable[Execution]) -> None:
             collect(execution_id)
 
 
-def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution]) -> None:
+def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution], listed_at: datetime) -> None:
+    """Remove the executions that no row wants, and count those that are kept."""
     unfinished = Allocation.objects.filter(node=node).exclude(status__in=states.ALLOCATION_TERMINAL)
     wanted = set(unfinished.values_list("execution_id", flat=True))
-    # These are not inspected below, because the engine would not answer during a copy.
-    wanted |= set(held().filter(node=node).values_list("execution_id", flat=True))
-    for execution in listed:
-        if execution.execution_id in wanted:
-            continue
+    ended = [execution for execution in listed if execution.execution_id not in wanted]
+    kept = set(containers_kept().filter(node=node).values_list("pk", flat=True)) if ended else set()
+    for execution in ended:
         with guarded("removing", execution.execution_id):
-            kept = containers_kept().filter(pk=execution.allocation_id, node=node).exists()
-            # The list may be older than the end of the attempt.
-            if not kept or executor.inspect(execution.execution_id).state is State.RUNNING:
+            if execution.allocation_id not in kept:
                 logger.info("removing %s: no row wants it", execution.execution_id)
                 executor.remove(execution.execution_id)
+            elif execution.state is State.RUNNING:
+                executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
+    there = {one.allocation_id: one.execution_id for one in ended if one.allocation_id in kept}
+    with guarded("counting the kept containers of", node.name):
+        kept_compare(node, executor, there, listed_at)
 
 
 def _remove_shared(executor: Executor, node: Node) -> None:

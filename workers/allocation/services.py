@@ -22,7 +22,7 @@ from django.utils import timezone
 from capabilities.rules.full_disk import disk_full
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.kept import containers_kept, kept_of
+from deployments.allocation.services.kept import kept_of
 from deployments.allocation.services.lifecycle import (
     Ending,
     allocation_ended,
@@ -38,7 +38,7 @@ from deployments.allocation.services.lifecycle import (
 from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, settling
 from deployments.ensemble.document import allocation_of
-from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, KEEP
+from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.ended_jobs import stop_grace_s
 from deployments.rules import states
@@ -59,6 +59,7 @@ from node.selectors import local_ids
 from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
+from workers.allocation.kept import measure_if_kept, remove_unless_kept
 from workers.allocation.request import request_of
 from workers.executors.base import (
     Cause,
@@ -323,7 +324,7 @@ def _collect(allocation: Allocation) -> None:
 def _finish(allocation: Allocation, ending: Ending) -> None:
     """Store the log and the end, remove the execution, and advance the deployment.
 
-    The removal comes before the deployment's own end, so a Completed deployment has left nothing on the machine.
+    The removal comes before the deployment's own end, so a Completed deployment has left only kept containers.
     """
     leave_if_stopping()
     ending = replace(ending, detail=covers_of(allocation).masked(ending.detail))
@@ -334,6 +335,7 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
         if not (volumes_rescued(allocation, executor, alive) and keep_results(allocation, executor, alive)):
             let_go(allocation)  # the sweep comes back when the engine answers
             return
+        measure_if_kept(allocation, executor)
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
     try:
@@ -341,8 +343,7 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
             return  # the worker that has the claim now may still read from the execution
         if on_worker_node() and allocation.spec.get("results"):
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
-        if not _container_stays(allocation):
-            executor_of(allocation).remove(allocation.execution_id)
+        remove_unless_kept(allocation, executor_of(allocation))
     except ExecutorError as error:
         logger.warning("removing %s: %s; the sweep tries again", allocation.execution_id, error.detail)
     finally:
@@ -356,11 +357,6 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
             executor_of(allocation).remove_deployment(
                 allocation.deployment_id, kept_of(allocation.deployment_id)
             )
-
-
-def _container_stays(allocation: Allocation) -> bool:
-    keeps = allocation.spec["execution"]["params"].get(KEEP) or allocation.held_bytes
-    return bool(keeps) and containers_kept().filter(pk=allocation.pk).exists()
 
 
 def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:
@@ -397,7 +393,7 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
     if not over(used, reserved):
         return  # reservations always fit, so this needs no look at the ledger
     view = ledger(node)
-    left = view.onboarded.disk_bytes - view.volumes.disk_bytes - view.images.disk_bytes
+    left = view.onboarded.disk_bytes - view.stored_bytes
     for one in furthest_over(used, reserved, left):
         together = f"filled the {show_bytes(view.onboarded.disk_bytes)} of disk"
         try:

@@ -1,6 +1,7 @@
 """Ended containers and sandboxes that stay, because they have the only copy of results that could not be stored.
 
-`Allocation.held_bytes` marks them. They have no claim on the node any more, so their time and their size are bounded.
+`Allocation.held_bytes` marks them. They count as kept containers, but nobody has asked for them, so their time and
+their size are bounded.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.kept import held
+from deployments.allocation.services.kept import containers_kept, held
 from deployments.files.rules.archives import END, Broken, Sieve, called, opened
 from deployments.files.rules.results import HELD
 from deployments.files.services import results_left, results_note
@@ -43,7 +44,10 @@ def size_of(allocation: Allocation, executor: Executor) -> int:
 
 
 def held_expire(node: Node, now: datetime) -> None:
-    """Give up the executions that are too old or too large together. The newest of each owner may have any size."""
+    """Give up the executions that are too old or too large together. The newest of each owner may have any size.
+
+    Also give up those that may not stay on the node any more, as after offboarding.
+    """
     rows = {Path(row.pk): row for row in held().filter(node=node).order_by("ended_at")}
     newest = {row.owner_id: row for row in rows.values()}
     kept = [
@@ -56,8 +60,10 @@ def held_expire(node: Node, now: datetime) -> None:
         for key, row in rows.items()
     ]
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
-    for one in too_much(kept, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
-        row = rows[one.path]
+    over = {rows[one.path] for one in too_much(kept, **limits, most_bytes=NUMBERS.results_kept_max_bytes)}
+    if rows:
+        over.update(held().filter(node=node).exclude(pk__in=containers_kept().values("pk")))
+    for row in over:
         left = results_left(row)
         said = [text for text in left.left_out if not HELD.fullmatch(text)]
         results_note(row, replace(left, left_out=(*said, "the node no longer keeps what is missing")))

@@ -143,8 +143,8 @@ def _lacking(node: Node) -> int:
     """Return how many bytes are missing: in the ledger, where images may hold what was promised to workloads, or on
     the disk, where the site needs some room itself."""
     view = ledger(node)
-    promised = view.allocated.disk_bytes + view.committed.disk_bytes + view.volumes.disk_bytes
-    over = promised + view.images.disk_bytes - view.onboarded.disk_bytes if view.onboarded.disk_bytes else 0
+    promised = view.allocated.disk_bytes + view.committed.disk_bytes
+    over = promised + view.stored_bytes - view.onboarded.disk_bytes if view.onboarded.disk_bytes else 0
     try:
         free = usage_now(node).disk_free_bytes
     except Refusal:
@@ -243,5 +243,6 @@ def held(node: Node) -> str:
     """Return a sentence about what holds the disk, with the commands that show it."""
     view = ledger(node)
     parts = [("images", view.images), ("volumes", view.volumes), ("running workloads", view.allocated)]
+    parts.append(("kept containers", view.kept_containers))
     told = ", ".join(f"{name} hold {show_bytes(part.disk_bytes)}" for name, part in parts if part.disk_bytes)
     return f"{told or 'other programs hold the disk'}: see {DMS} image list and {DMS} volume list"

@@ -105,6 +105,13 @@ def clean_up(deployment_id: str) -> None:
 
 
 @shared_task
+@NETWORKS()
+def remove_unwanted() -> None:
+    """Remove the kept containers that nobody can start again, without waiting for the next comparison."""
+    reconciliation.unwanted_remove(local_node())
+
+
+@shared_task
 @alone
 def sweep() -> None:
     """Start, stop and advance whatever waits on this node, every few seconds."""

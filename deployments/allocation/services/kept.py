@@ -1,60 +1,62 @@
-"""Decides which containers stay after their end."""
+"""Decides which containers stay after their end. `node.machine.services.kept` counts their bytes."""
 
 from __future__ import annotations
 
 from datetime import timedelta
 
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models import Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import KEEP
-from deployments.models import Allocation, Deployment
+from capabilities.rules.version import reaches
+from capabilities.selectors import site_context
+from deployments.ensemble.members.container import KEEP, KEEPING_SINCE
+from deployments.models import Allocation
 from deployments.rules import states
+from node.models import Peer
 
-Status = Allocation.Status
-GOING_ON = (states.PROVISIONING, states.RUNNING, states.UPDATING)
+ASKED = Q(**{f"spec__execution__params__{KEEP}": True})
+HELD = Q(held_bytes__gt=0, status__in=states.ALLOCATION_TERMINAL)
 
 
 def containers_kept() -> QuerySet[Allocation]:
-    """Return the allocations whose container stays after its end, because a further attempt may need its files.
+    """Return the allocations whose container stays after its end.
 
-    That attempt is due already, or somebody may start a service again while the rest of its deployment runs, or
-    for some time after its crash has ended the deployment. The containers with results that were not stored stay, too.
+    With `keep_container` it stays while a further attempt may come. It also stays with results that were not stored.
     """
-    unfinished = ~Q(status__in=states.ALLOCATION_TERMINAL)
-    others = Allocation.objects.filter(unfinished, deployment_id=OuterRef("deployment_id"))
-    going_on = Q(deployment__status__in=GOING_ON, deployment__stop_wanted=False)
-    rows = Allocation.objects.filter(**{f"spec__execution__params__{KEEP}": True})
-    needed = (going_on & (unfinished | Q(Exists(others), type="service"))) | _crashed_lately()
-    return rows.filter(needed) | held()
+    return Allocation.objects.filter(_welcome(), (ASKED & _may_start_again()) | HELD)
 
 
 def held() -> QuerySet[Allocation]:
     """Return the allocations whose last execution has the only copy of results."""
-    return Allocation.objects.filter(held_bytes__gt=0, status__in=states.ALLOCATION_TERMINAL)
-
-
-def _crashed_lately() -> Q:
-    """Return the condition for a failed service that `restart` would start in its container.
-
-    A job of another site never starts again: that site places a new one. A later deployment of the name replaces it.
-    """
-    later = Deployment.objects.filter(
-        owner=OuterRef("deployment__owner"),
-        name=OuterRef("deployment__name"),
-        created_at__gt=OuterRef("deployment__created_at"),
-    )
-    since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
-    return (
-        Q(~Exists(later), type="service", status=Status.FAILED, deployment__site="")
-        & Q(deployment__delete_wanted=False)
-        & (Q(deployment__stop_wanted=False) | Q(deployment__fail_wanted=True))
-        & (Q(deployment__completed_at=None) | Q(deployment__completed_at__gt=since))
-        & ~Q(reason="disk_limit")
-    )
+    return Allocation.objects.filter(HELD)
 
 
 def kept_of(deployment_id: str) -> list[str]:
     """Return the ids of a deployment's allocations whose containers stay."""
+    if not Allocation.objects.filter(ASKED | HELD, deployment=deployment_id).exists():
+        return []  # most deployments need no look at other sites
     return list(containers_kept().filter(deployment=deployment_id).values_list("pk", flat=True))
+
+
+def _welcome() -> Q:
+    """Return the condition for allocations that may leave anything on their node."""
+    offered = Q(node__onboarding__isnull=False, deployment__delete_wanted=False)
+    return offered & ~Q(deployment__site__in=site_context().ended)
+
+
+def _may_start_again() -> Q:
+    """Return the condition for allocations whose next attempt would start in the container of the last one.
+
+    A site of an earlier release never starts an ended job again: it places a new one.
+    """
+    versions = Peer.objects.order_by().values_list("version", flat=True).distinct()
+    able = Peer.objects.filter(version__in=[one for one in versions if reaches(one, KEEPING_SINCE)])
+    startable = (
+        Q(deployment__site="")
+        | Q(deployment__site__in=able.values("did"))
+        | Q(deployment__status__in=states.UNFINISHED)
+    )
+    since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
+    crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since)
+    return startable & ~crashed_long_ago & ~Q(reason="disk_limit")

@@ -12,6 +12,7 @@ from deployments.bids.rules.request import RequestedNode
 from node.capability.rules.money import Money
 from node.capability.rules.preferences import Facts, compare
 from node.machine.rules.resources import Resources, sum_of
+from node.machine.services.kept import kept_bytes
 from node.models import Node, Reservation
 from node.selectors import amount_of, onboarded
 from node.volume.services import volumes_bytes
@@ -27,7 +28,7 @@ class OwnerPreferences:
             used = []
             if not empty:
                 used = [amount_of(row) for row in Reservation.objects.filter(node=node, owner=owner)]
-                used.append(Resources(disk_bytes=volumes_bytes(node, owner)))
+                used.append(Resources(disk_bytes=volumes_bytes(node, owner) + kept_bytes(node, owner=owner)))
             self._facts = Facts(
                 owner=owner.did,
                 executors=frozenset(),

@@ -75,7 +75,7 @@ def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str,
         demand_stored(invoker, asked.volumes)
         bid_unlock(invoker, asked.ensemble_id)
         demand = replace(demand_of(ensemble), lasts_s=_announced_s(invoker, asked))
-        enforce(invoker, demand)
+        enforce(invoker, demand, without=asked.ensemble_id)
         attempts = _attempts_of(asked)
         if known is not None:
             known.delete()

@@ -75,7 +75,7 @@ def _ended_line(answer: dict[str, Any]) -> str:
 
 @verb(
     "delete",
-    help="Delete a deployment that has ended, with its logs and timeline. "
+    help="Delete a deployment that has ended, with its logs, timeline and kept containers. "
     "The last one of its name takes its unnamed volumes along.",
 )
 @click.argument("deployment", shell_complete=deployment_names)

@@ -79,7 +79,17 @@ COLUMNS = {
         "reason",
         "created_at",
     ),
-    "allocations": ("name", "status", "health", "reason", "executor", "node", "site_name", "deployment_id"),
+    "allocations": (
+        "name",
+        "status",
+        "health",
+        "reason",
+        "executor",
+        "node",
+        "site_name",
+        "kept",
+        "deployment_id",
+    ),
     "nodes": ("name", "state", "did", "draining_at", "last_seen_at"),
     "bids": ("ensemble_node", "node", "site_name", "verdict", "cost", "terms", "why"),
     "events": ("at", "kind", "text"),
@@ -147,7 +157,9 @@ def get(
 
     def people(out: Output) -> None:
         names = COLUMNS[what]
-        shape = {"bids": bid_row, "deployments": _deployment_row}.get(what, dict)
+        shape = {"bids": bid_row, "deployments": _deployment_row, "allocations": _allocation_row}.get(
+            what, dict
+        )
         items = [shape(item) for item in page["items"]]
         rows = [[_short(name, str(item.get(name) or "")) for name in names] for item in items]
         out.table(table([name.replace("_", " ") for name in names], rows))
@@ -163,6 +175,12 @@ def _deployment_row(item: dict[str, Any]) -> dict[str, Any]:
     if not needed:
         return item
     return item | {"cores": f"{needed['cpu_cores']:g}", "memory": show_bytes(needed["ram_bytes"])}
+
+
+def _allocation_row(item: dict[str, Any]) -> dict[str, Any]:
+    """Add the size of its kept container. Earlier releases do not send it."""
+    size = item.get("kept_bytes")
+    return item | {"kept": size and show_bytes(size)}
 
 
 def _short(name: str, text: str) -> str:

@@ -87,7 +87,8 @@ def _plan_lines(out: Output, answer: dict[str, Any]) -> None:
         )
         reasons_table(out, answer["reasons"])
     needs = [(item["subject"], item["needed"]) for item in answer["allocations"]]
-    order = ("needed", "free", "allocated", "committed", "volumes", "images", "used_by_others", "onboarded")
+    stored = ("volumes", "images", "kept_containers")
+    order = ("needed", "free", "allocated", "committed", *stored, "used_by_others", "onboarded")
     totals = answer["totals"]
     needs += [(name.replace("_", " "), totals[name]) for name in order if name in totals]
     out.table(

@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
+from node.machine.rules.quantities import show_bytes
 
 
 def sentence(reason: dict[str, Any]) -> str:
@@ -122,6 +123,9 @@ def show(session: Session, deployment: str) -> None:
         for item in document["allocations"]:
             for note in item.get("notes", "").splitlines():
                 out.line(f"{item['name']}: {note}")
+            if size := item.get("kept_bytes"):
+                frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
+                out.line(f"{item['name']}: its container keeps {show_bytes(size)} of files; {frees}")
         shares_table(out, document["shares"])
         out.table(
             table(["when", "event"], [[moment(item["at"]), item["text"]] for item in document["events"]])

@@ -69,7 +69,9 @@ def onboard(
     session.show(answer, people)
 
 
-@verb("offboard", help="Withdraw this machine's offer; refused while work runs.")
+@verb(
+    "offboard", help="Withdraw this machine's offer and remove its kept containers; refused while work runs."
+)
 @on_node
 def offboard(session: Session, node: str) -> None:
     """Invoke /dms/node/onboarding/offboard."""
@@ -98,7 +100,8 @@ def resources(session: Session, node: str) -> None:
 
     def people(out: Output) -> None:
         rows = []
-        for name in ("onboarded", "committed", "allocated", "volumes", "images", "free", "used_by_others"):
+        stored = ("volumes", "images", "kept_containers")
+        for name in ("onboarded", "committed", "allocated", *stored, "free", "used_by_others"):
             part: dict[str, Any] = ledger.get(name) or {}
             if not part:  # a site of an earlier release does not send it
                 continue
@@ -112,6 +115,8 @@ def resources(session: Session, node: str) -> None:
                 ]
             )
         out.table(table(["", "cores", "memory", "disk", "gpus"], rows))
+        if ledger.get("kept_containers", {}).get("disk_bytes"):
+            out.line(f"kept containers go with their deployments: {DMS} get allocations --sort=-kept_bytes")
 
     session.show(ledger, people)
 

@@ -27,6 +27,12 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
+# What holds disk space without a line in the ledger, each with the command that shows it.
+STORED: Final = {
+    "volumes": "volume list",
+    "images": "image list",
+    "kept_containers": "get allocations --sort=-kept_bytes",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +78,7 @@ class LedgerView:
     `volumes`: the disk space in volumes, less the part that is charged to running allocations because they wrote it.
     `images`: the disk space in container images that the site has pulled. `spare_bytes`: the part of `free` that is
     still in unused images, which the node deletes when it needs their room. `over_ram_bytes`: the memory that workloads
-    use beyond their reservations, and lose to new ones.
+    use beyond their reservations, and lose to new ones. `kept_containers`: the files in ended containers that stay.
     """
 
     onboarded: Resources
@@ -84,10 +90,16 @@ class LedgerView:
     images: Resources = NOTHING
     spare_bytes: int = 0
     over_ram_bytes: int = 0
+    kept_containers: Resources = NOTHING
+
+    @property
+    def stored_bytes(self) -> int:
+        """The disk space that is held without a line: by volumes, images and kept containers."""
+        return sum(getattr(self, name).disk_bytes for name in STORED)
 
     def view(self) -> dict[str, dict[str, object]]:
         """Return the form that the command line and the REST API show."""
-        names = ("onboarded", "allocated", "committed", "volumes", "images", "free", "used_by_others")
+        names = ("onboarded", "allocated", "committed", *STORED, "free", "used_by_others")
         return {name: getattr(self, name).view() for name in names}
 
 
@@ -98,6 +110,7 @@ def view_of(
     used_by_others: Resources = NOTHING,
     volumes_bytes: int = 0,
     images_bytes: int = 0,
+    kept_bytes: int = 0,
 ) -> LedgerView:
     """Return the ledger with these lines. Raise Shortage when they promise more than is onboarded.
 
@@ -105,9 +118,10 @@ def view_of(
     """
     committed_sum, allocated_sum = sum_of(committed), sum_of(allocated)
     free = subtract(onboarded, add(committed_sum, allocated_sum))
-    free = replace(free, disk_bytes=max(0, free.disk_bytes - volumes_bytes - images_bytes))
+    free = replace(free, disk_bytes=max(0, free.disk_bytes - volumes_bytes - images_bytes - kept_bytes))
     volumes, images = Resources(disk_bytes=volumes_bytes), Resources(disk_bytes=images_bytes)
-    return LedgerView(onboarded, committed_sum, allocated_sum, free, used_by_others, volumes, images)
+    view = LedgerView(onboarded, committed_sum, allocated_sum, free, used_by_others, volumes, images)
+    return replace(view, kept_containers=Resources(disk_bytes=kept_bytes))
 
 
 def decide(
@@ -178,22 +192,31 @@ def machine_gaps(headroom: Headroom, need: Resources) -> tuple[Reason, ...]:
 
 
 def _beside_data(gap: Reason, view: LedgerView) -> Reason:
-    """Add to a lack of disk space how much volumes and images hold, and the hint to delete some."""
-    held = [("volume", view.volumes.disk_bytes), ("image", view.images.disk_bytes)]
-    held = [(name, size) for name, size in held if size]
+    """Add to a lack of disk space how much volumes, images and kept containers hold, and the hint to delete some."""
+    held = {name: size for name in STORED if (size := getattr(view, name).disk_bytes)}
     if gap.check != "disk" or not held:
         return gap
-    names = " and ".join(f"{name}s" for name, _ in held)
-    commands = ", ".join(f"{DMS} {name} list" for name, _ in held)
+    sizes = ", ".join(f"{name.replace('_', ' ')} hold {show_bytes(size)}" for name, size in held.items())
+    names = " and ".join(held).replace("kept_containers", "stopped deployments")
+    commands = ", ".join(f"{DMS} {STORED[name]}" for name in held)
     return replace(
         gap,
-        message=f"{gap.message}; " + ", ".join(f"{name}s hold {show_bytes(size)}" for name, size in held),
+        message=f"{gap.message}; {sizes}",
         hint=f"delete {names} that nobody needs ({commands}), or {gap.hint}",
     )
 
 
+def resuming(view: LedgerView, headroom: Headroom, own_bytes: int) -> tuple[LedgerView, Headroom]:
+    """Return what is free for allocations whose kept containers hold `own_bytes`: their new lines will cover those."""
+    view = replace(view, kept_containers=Resources(disk_bytes=view.kept_containers.disk_bytes - own_bytes))
+    taken = view.committed.disk_bytes + view.allocated.disk_bytes + view.stored_bytes
+    free = replace(view.free, disk_bytes=max(0, view.onboarded.disk_bytes - taken))
+    there = None if headroom.disk_bytes is None else headroom.disk_bytes + own_bytes
+    return replace(view, free=free), replace(headroom, disk_bytes=there)
+
+
 def emptied(view: LedgerView) -> LedgerView:
-    """Return the ledger as if nothing were committed, allocated or stored in volumes and images."""
+    """Return the ledger as if nothing were committed, allocated or stored."""
     return LedgerView(view.onboarded, NOTHING, NOTHING, view.onboarded)
 
 

@@ -27,6 +27,7 @@ from node.machine.rules.hardware import Usage
 from node.machine.rules.ledger import Granted, Headroom, LedgerItem, LedgerView
 from node.machine.rules.resources import Resources, Shortage
 from node.machine.services.hardware import usage_of
+from node.machine.services.kept import kept_bytes
 from node.machine.services.ports import PortAllocator, port_ranges
 from node.machine.signals import freed
 from node.models import Node, Onboarding, PortReservation, Reservation
@@ -153,7 +154,10 @@ def commit(
                 raise Shortage(closed)
             here = [line for line in lines if line.node_id == node.pk]
             view = _view(node, row, usage, now, making_room=True, lines=here)
-            granted |= _grant(node, rest, view, _headroom(view, measured), deployment_id, owner, expires_at)
+            headroom = _headroom(view, measured)
+            if view.kept_containers.disk_bytes:
+                view, headroom = rules.resuming(view, headroom, kept_bytes(node, allocation_id__in=names))
+            granted |= _grant(node, rest, view, headroom, deployment_id, owner, expires_at)
             if sum(item.resources.disk_bytes for item in rest) > view.free.disk_bytes - view.spare_bytes:
                 wake(IMAGES, queue=node_queue(node.pk))  # it deletes unused images
         changed(f"node.{node.pk}")
@@ -347,6 +351,7 @@ def _view(
         amounts[State.ALLOCATED],
         volumes_bytes=volumes_bytes(node),
         images_bytes=busy + unused - spare,
+        kept_bytes=kept_bytes(node),
     )
     view = replace(view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes)
     return replace(view, used_by_others=_used_by_others(view, Usage.parse(usage))) if usage else view
@@ -355,7 +360,7 @@ def _view(
 def _used_by_others(view: LedgerView, usage: Usage) -> Resources:
     """Return what other programs use at least: the usage of the machine, less everything that is allocated."""
     used = usage.used()
-    stored = view.volumes.disk_bytes + view.images.disk_bytes + view.spare_bytes
+    stored = view.stored_bytes + view.spare_bytes
     return Resources(
         max(0, used.cpu_centicores - view.allocated.cpu_centicores),
         max(0, used.ram_bytes - view.allocated.ram_bytes - view.over_ram_bytes),

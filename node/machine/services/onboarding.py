@@ -18,6 +18,7 @@ from node.machine.rules.onboarding import Limits, Offer, decide, read_offer, ref
 from node.machine.rules.quantities import show_bytes, show_cores
 from node.machine.rules.resources import Resources, add
 from node.machine.services.hardware import hardware_of, node_event, usage_now
+from node.machine.services.kept import kept_drop
 from node.machine.services.ledger import expire, ledger, lock
 from node.machine.signals import freed
 from node.models import Node, Onboarding, Reservation
@@ -61,10 +62,7 @@ def _write(call: Call, offer: Offer, facts: HardwareFacts, usage: Usage) -> Reso
         offer,
         facts,
         limits=limits(),
-        disk_free_bytes=usage.disk_free_bytes
-        + held.disk_bytes
-        + view.volumes.disk_bytes
-        + view.images.disk_bytes,
+        disk_free_bytes=usage.disk_free_bytes + held.disk_bytes + view.stored_bytes,
         headroom=_headroom(usage, held),
         reserved=add(view.committed, held),
     )
@@ -90,7 +88,7 @@ def _write(call: Call, offer: Offer, facts: HardwareFacts, usage: Usage) -> Reso
 
 
 def offboard(call: Call) -> None:
-    """Offboard the machine. Raise Refusal with the list of allocations while any is committed or runs."""
+    """Offboard the machine, and remove its kept containers. Raise Refusal while an allocation is committed or runs."""
     node = call.node
     expire(call.now)
     with transaction.atomic():
@@ -114,6 +112,7 @@ def offboard(call: Call) -> None:
                 ),
             )
         row.delete()
+        kept_drop(node=node)
         node_event(node, "onboarding", "offboarded", actor=call.invoker.did)
 
 

@@ -29,12 +29,14 @@ class Meter:
     exact: str
     volumes: int = 0
     images: int = 0
+    kept_containers: int = 0
 
     @property
     def free(self) -> int:
         """The amount left for new deployments; never below zero. Cores that other programs use can be shared."""
         others = 0 if self.unit == "cores" else self.others
-        return max(0, self.total - self.allocated - self.committed - self.volumes - self.images - others)
+        stored = self.volumes + self.images + self.kept_containers
+        return max(0, self.total - self.allocated - self.committed - stored - others)
 
     def _show(self, value: int) -> str:
         return cores(value) if self.unit == "cores" else gib(value)
@@ -51,6 +53,8 @@ class Meter:
             parts.append(f"{self._show(self.volumes)} in volumes")
         if self.images:
             parts.append(f"{self._show(self.images)} in images")
+        if self.kept_containers:
+            parts.append(f"{self._show(self.kept_containers)} in kept containers")
         if self.others:
             shared = " and shared" if self.unit == "cores" else ""
             parts.append(f"{self._show(self.others)} used by others{shared}")
@@ -66,6 +70,7 @@ class Meter:
             ("committed", self.committed),
             ("volumes", self.volumes),
             ("images", self.images),
+            ("kept", self.kept_containers),
             ("others", self.others),
         ):
             width = min(100.0 - start, 100.0 * value / self.total) if self.total else 0.0

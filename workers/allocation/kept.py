@@ -1,0 +1,59 @@
+"""Measures the containers and sandboxes that stay after their end, so that they count as disk."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from django.utils import timezone
+
+from deployments.allocation.services.kept import containers_kept
+from deployments.ensemble.members.container import KEEP
+from deployments.models import Allocation
+from node.machine.services.kept import kept_forget
+from node.models import KeptContainer, Node
+from workers.executors.base import Executor, State
+
+
+def measure_if_kept(allocation: Allocation, executor: Executor) -> None:
+    """Store the size of an ended execution that may stay. Call it before the allocation's line is released."""
+    if _may_stay(allocation) and executor.inspect(allocation.execution_id).state is not State.GONE:
+        _measure(allocation, executor, allocation.execution_id)
+
+
+def remove_unless_kept(allocation: Allocation, executor: Executor) -> None:
+    """Remove the execution of an attempt whose end is recorded, unless it stays."""
+    if not _may_stay(allocation):
+        executor.remove(allocation.execution_id)
+    elif not containers_kept().filter(pk=allocation.pk).exists():
+        executor.remove(allocation.execution_id)
+        kept_forget(KeptContainer.objects.filter(node=allocation.node_id, allocation_id=allocation.pk))
+
+
+def kept_compare(node: Node, executor: Executor, there: Mapping[str, str], listed_at: datetime) -> None:
+    """Make the rows match the kept executions that the executor had at `listed_at`: their ids by allocation.
+
+    Somebody may have removed one by hand, or the engine did not tell its size at its end.
+    """
+    rows = KeptContainer.objects.filter(node=node, executor=executor.name)
+    kept_forget(rows.filter(measured_at__lt=listed_at).exclude(allocation_id__in=list(there)))
+    for key in there.keys() - set(rows.values_list("allocation_id", flat=True)):
+        _measure(Allocation.objects.defer("spec").get(pk=key), executor, there[key])
+
+
+def _may_stay(allocation: Allocation) -> bool:
+    return bool(allocation.spec["execution"]["params"].get(KEEP) or allocation.held_bytes)
+
+
+def _measure(allocation: Allocation, executor: Executor, execution_id: str) -> None:
+    KeptContainer.objects.update_or_create(
+        node_id=allocation.node_id,
+        allocation_id=allocation.pk,
+        defaults={
+            "owner_id": allocation.owner_id,
+            "deployment_id": allocation.deployment_id,
+            "executor": executor.name,
+            "size_bytes": executor.disk_used_bytes(execution_id),
+            "measured_at": timezone.now(),
+        },
+    )
