@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -37,7 +38,7 @@ from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
-from workers.executors.base import ExecutionRequest, ExecutorError, State
+from workers.executors.base import ExecutionRequest, ExecutorError, Mount, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.rules.container import container_name
 from workers.tasks.execute import remove_unwanted
@@ -114,6 +115,16 @@ def test_a_network_that_was_pruned_does_not_cost_the_files(rig: Rig, docker_clie
     (network,) = docker_client.networks.list(filters={"label": f"dms.node={rig.node}"})
     network.remove()
     assert ran(rig, attempt(rig, 2)) == "start 2, 3 lines\n"
+
+
+def test_a_volume_that_was_deleted_meanwhile_is_filled_again(rig: Rig, tmp_path: Path) -> None:
+    volume = tmp_path / "etc"
+    mounts = (Mount(volume, "/etc", new=True),)
+    for number in (1, 2):
+        volume.mkdir()
+        assert ran(rig, attempt(rig, number, mounts=mounts)).startswith(f"start {number}")
+        assert (volume / "passwd").exists()
+        shutil.rmtree(volume)
 
 
 def test_a_changed_secret_brings_a_new_container_and_a_note(rig: Rig) -> None:

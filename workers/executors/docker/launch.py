@@ -116,8 +116,8 @@ class Launch:
                 self._renew(container)
             else:
                 self._demand_image(container)
-                with filling(self._request.mounts):
-                    self._prepare(container)
+            with filling(self._request.mounts):
+                self._prepare(container, resumed=resumed)
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
             self._record(container)
@@ -142,24 +142,25 @@ class Launch:
             detail = f"image {self._request.params['image']} has changed during the start"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _prepare(self, container: str) -> None:
-        """Put the first files into a new container and its new volumes."""
+    def _prepare(self, container: str, *, resumed: bool) -> None:
+        """Put the first files into a new container and into new volumes. An older container may have new volumes."""
         request, client = self._request, self._engine.client()
         copied = {place for place, _ in request.copies}
         if new := [mount for mount in request.mounts if mount.new and mount.destination not in copied]:
             volumes.fill(self._engine, self._inspect(container), new)
-        if request.scripts:
+        if request.scripts and not resumed:
             with self._engine.errors("copying the provision scripts"):
                 environment = self._inspect(container)["Config"].get("Env") or ()
                 scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
                 client.put_archive(container, "/", scripts)
-        if files := request.params.get(FILES):
+        if not resumed and (files := request.params.get(FILES)):
             with self._engine.errors("copying the files"):
                 client.put_archive(container, "/", provision.files_archive(files))
-        if request.copies:
+        mounted = {mount.destination for mount in request.mounts}
+        if archives := [archive for place, archive in request.copies if not resumed or place in mounted]:
             with self._engine.errors("copying files"):
                 inside = Inside(self._user(container), partial(self._read, container))
-                for _, archive in request.copies:
+                for archive in archives:
                     client.put_archive(container, "/", archive(inside))
 
     def _inspect(self, container: str) -> dict[str, Any]:
