@@ -8,10 +8,13 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+
+import docker
+from docker.errors import DockerException
 
 from dmsweb.cli.common.client import Client
 from dmsweb.home import Home
@@ -114,4 +117,13 @@ def running_site(
         yield site
     finally:
         site.cli("down", check=False)
+        _remove_kept(site)
         shutil.rmtree(folder, ignore_errors=True)
+
+
+def _remove_kept(site: Site) -> None:
+    """Remove the ended containers that a site leaves on the machine's engine."""
+    with suppress(DockerException, OSError), closing(docker.from_env()) as client:
+        did = json.loads((site.home / "run" / "last.json").read_text())["did"]
+        for one in client.api.containers(filters={"label": f"dms.node={did}", "status": "exited"}, all=True):
+            client.api.remove_container(one["Id"], v=True)
