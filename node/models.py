@@ -244,7 +244,7 @@ class KeptContainer(models.Model):
     deployment_id = models.CharField(max_length=64, db_index=True)
     allocation_id = models.CharField(max_length=255)
     executor = models.CharField(max_length=16)
-    size_bytes = models.BigIntegerField(help_text="What it has written outside volumes.")
+    size_bytes = models.BigIntegerField(help_text="The files that it has written outside volumes.")
     measured_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:

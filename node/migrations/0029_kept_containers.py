@@ -20,7 +20,7 @@ class Migration(migrations.Migration):
                 ('deployment_id', models.CharField(db_index=True, max_length=64)),
                 ('allocation_id', models.CharField(max_length=255)),
                 ('executor', models.CharField(max_length=16)),
-                ('size_bytes', models.BigIntegerField(help_text='What it has written outside volumes.')),
+                ('size_bytes', models.BigIntegerField(help_text='The files that it has written outside volumes.')),
                 ('measured_at', models.DateTimeField(default=django.utils.timezone.now, editable=False)),
                 ('node', models.ForeignKey(on_delete=django.db.models.deletion.CASCADE, related_name='kept_containers', to='node.node')),
                 ('owner', models.ForeignKey(on_delete=django.db.models.deletion.PROTECT, related_name='kept_containers', to='capabilities.identity')),

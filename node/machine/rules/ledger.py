@@ -27,7 +27,7 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
-# What holds disk space without a line in the ledger, each with the command that shows it.
+# These hold disk space without a line in the ledger. Each comes with the command that shows it.
 STORED: Final = {
     "volumes": "volume list",
     "images": "image list",
