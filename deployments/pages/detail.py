@@ -156,7 +156,9 @@ def deployment_page(
     """
     rows = deployment.allocations.select_related("node").annotate(kept_bytes=kept_size())
     # Only the page of a job shows the granted resources, which `spec` holds.
-    allocations = list((rows if deployment.site else rows.defer("spec"))[:ALLOCATIONS_SHOWN])
+    allocations: list[Allocation] = list(
+        (rows if deployment.site else rows.defer("spec"))[:ALLOCATIONS_SHOWN]
+    )
     total = len(allocations)
     if total == ALLOCATIONS_SHOWN:
         total = deployment.allocations.count()
