@@ -125,4 +125,4 @@ def test_services_outlive_the_site_and_are_taken_over(live: Site, services: dict
     assert unharmed(live, services) == before
     working.shut_down(live, *services.values())
     assert working.containers(services["docker"]) == []
-    wait_for(lambda: not working.networks(services["docker"]), what="the network's removal")
+    wait_for(lambda: working.no_network(live, services["docker"]), what="the network's removal")

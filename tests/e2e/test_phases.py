@@ -60,7 +60,7 @@ def nothing_is_left(site: Site, *deployments: str) -> None:
     assert held(site) == 0
     for deployment in deployments:
         assert working.containers(deployment) == []
-        wait_for(partial(working.no_network, deployment), what=f"no network of {deployment}")
+        wait_for(partial(working.no_network, site, deployment), what=f"no network of {deployment}")
     # Now and then the worker makes a sandbox only to see that it can: that one is no deployment's.
     folders = (site.home / "work" / "process").glob("*/*")
     assert [folder for folder in folders if folder.parent.name != "probe"] == []

@@ -147,29 +147,15 @@ def shut_down(site: Site, *deployments: str) -> None:
 
 def containers(deployment: str) -> list[str]:
     """Return the ids of the deployment's containers, running or not."""
-    return _marked("containers", deployment)
+    with closing(docker.from_env()) as client:
+        found = client.api.containers(all=True, filters={"label": f"dms.deployment={deployment}"})
+    return [str(one["Id"]) for one in found]
 
 
-def networks(deployment: str) -> list[str]:
-    """Return the ids of the deployment's networks."""
-    return _marked("networks", deployment)
-
-
-def no_network(deployment: str) -> bool:
-    """Say whether the deployment's network is gone."""
-    return not networks(deployment)
-
-
-def _marked(collection: str, deployment: str) -> list[str]:
-    client = docker.from_env()
-    options: dict[str, Any] = {"filters": {"label": f"dms.deployment={deployment}"}}
-    if collection == "containers":
-        # One that goes while the list is read is gone.
-        options |= {"all": True, "ignore_removed": True}
-    try:
-        return [str(found.id) for found in getattr(client, collection).list(**options)]
-    finally:
-        client.close()
+def no_network(site: Site, deployment: str) -> bool:
+    """Say whether the deployment has no network: the node has removed it, or may give it to the next one."""
+    path = site.home / "work" / "networks.json"
+    return not path.exists() or deployment not in json.loads(path.read_text())["taken"]
 
 
 def process(site: Site, name: str) -> dict[str, Any]:

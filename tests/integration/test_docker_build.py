@@ -84,7 +84,7 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
         found = docker_client.containers.list(filters={"network": network})
         return [one for one in found if str(one.name).endswith(BUILDS)]
 
-    network = rig.docker._networks.name(rig.deployment)
+    network = rig.docker._networks.ensure(rig.deployment)
     try:
         (container,) = wait_for(steps, "the command")
         host = container.attrs["HostConfig"]

@@ -152,15 +152,14 @@ def test_a_leftover_network_that_a_stranger_uses_keeps_no_other(
     assert site.docker.deployments(did) == []
 
 
-def test_the_network_is_made_once_and_goes_with_the_deployment(rig: Rig, docker_client: DockerClient) -> None:
+def test_the_network_is_made_once_and_stays_while_it_is_used(rig: Rig, docker_client: DockerClient) -> None:
     marks = {"label": [f"dms.node={rig.node}"]}
     # Executors of several processes, so that only the lock between them can help.
     twins = [type(rig.docker)(rig.node, rig.home) for _ in range(4)]
     requests = [rig.request("sleep", "600", dns_name=f"a{n}") for n in range(4)]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda pair: pair[0].start(pair[1]), zip(twins, requests, strict=True)))
-    (made,) = docker_client.networks.list(filters=marks)
-    assert made.attrs["Labels"] == {"dms.node": rig.node, "dms.deployment": rig.deployment}
+    assert len(docker_client.networks.list(filters=marks)) == 1
     assert rig.docker.deployments(rig.node) == [rig.deployment]
     with pytest.raises(ExecutorError, match="in use: .*; remove its executions first") as refusal:
         rig.docker.remove_deployment(rig.deployment)
@@ -169,6 +168,7 @@ def test_the_network_is_made_once_and_goes_with_the_deployment(rig: Rig, docker_
         rig.docker.remove(request.execution_id)
     rig.docker.remove_deployment(rig.deployment)
     rig.docker.remove_deployment(rig.deployment)
+    rig.docker.stand_by(wanted=False)
     assert docker_client.networks.list(filters=marks) == [] == rig.docker.deployments(rig.node)
     # It is remembered as made by the twins, and made again when the start shows that it has gone.
     request = rig.request("sleep", "600")
@@ -235,6 +235,77 @@ def test_the_next_deployment_gets_the_network_that_is_ready(rig: Rig, docker_cli
     assert networks_of(rig, docker_client) == [own]
 
 
+def test_a_deployment_that_waits_for_its_turn_gets_a_network_that_has_become_free(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    networks, genuine = rig.docker._networks, network.locked
+    first = networks.ensure("ends")
+
+    def ended_meanwhile(path: Path) -> Any:
+        if path == networks._turn:
+            networks.remove("ends")
+        return genuine(path)
+
+    monkeypatch.setattr(network, "locked", ended_meanwhile)
+    assert networks.ensure("waits") == first
+    assert networks_of(rig, docker_client) == [first]
+    monkeypatch.undo()
+    assert networks.ensure("ends") != first
+
+
+def test_a_busy_node_keeps_a_few_empty_networks_and_an_idle_one_keeps_one(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(network, "UNUSED_MAX", 2)
+    for name in "abc":
+        rig.docker.prepare_deployment(name)
+    for name in "abc":
+        rig.docker.remove_deployment(name)
+    assert (len(networks_of(rig, docker_client)), rig.docker.deployments(rig.node)) == (2, [])
+    rig.docker.stand_by(wanted=True)
+    assert len(networks_of(rig, docker_client)) == 1
+
+
+def test_a_second_clean_up_leaves_the_network_to_the_next_deployment(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The last allocation and the end of the deployment both clean up, at the same time."""
+    networks = rig.docker._networks
+    name = networks.ensure("ended")
+
+    def overtaken(*args: str) -> bool:
+        monkeypatch.undo()
+        networks.remove("ended")
+        assert networks.ensure("next") == name
+        return networks._keep(*args)
+
+    monkeypatch.setattr(networks, "_keep", overtaken)
+    networks.remove("ended")
+    assert networks_of(rig, docker_client) == [name] == [networks.name("next")]
+    assert networks.ensure("third") != name
+
+
+@pytest.mark.parametrize("stored", ["", '{"ready": "", "taken": {}}'])
+def test_a_deployment_of_an_earlier_release_keeps_its_network_to_itself(
+    rig: Rig, docker_client: DockerClient, stored: str
+) -> None:
+    (rig.home / "work").mkdir(parents=True, exist_ok=True)
+    (rig.home / "work" / "networks.json").write_text(stored)
+    name = network.network_name(rig.node, "old")
+    docker_client.networks.create(name, labels={"dms.node": rig.node, "dms.deployment": "old"})
+    assert rig.docker._networks.ensure("old") == name
+    rig.docker.remove_deployment("old")
+    assert networks_of(rig, docker_client) == []
+
+
+def test_a_deployment_keeps_its_network_although_the_file_is_damaged(
+    rig: Rig, docker_client: DockerClient
+) -> None:
+    rig.start("sleep", "600")
+    (rig.home / "work" / "networks.json").write_text("")
+    assert [rig.docker._networks.ensure(rig.deployment)] == networks_of(rig, docker_client)
+
+
 def test_a_ready_network_that_has_vanished_is_made_again(rig: Rig, docker_client: DockerClient) -> None:
     rig.start("sleep", "600")
     (own,) = networks_of(rig, docker_client)
@@ -265,7 +336,7 @@ def test_a_container_that_comes_too_late_does_not_join_the_next_deployment(
     monkeypatch.setattr(client, "create_container_from_config", ended_meanwhile)
     rig.docker.start(late)
     networks = [network_of(rig, docker_client, request) for request in (late, following)]
-    assert networks == [network.network_name(rig.node, "ended"), rig.docker._networks.name("following")]
+    assert networks == [rig.docker._networks.name(name) for name in ("ended", "following")]
     assert networks[0] != networks[1]
 
 

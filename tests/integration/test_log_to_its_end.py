@@ -45,6 +45,7 @@ def node() -> Iterator[Node]:
             executor.remove(execution.execution_id)
         for deployment in executor.deployments(made.identity.did):
             executor.remove_deployment(deployment)
+        executor.stand_by(wanted=False)
 
 
 def started(node: Node, executor: str, kind: str, script: str) -> Allocation:

@@ -78,3 +78,4 @@ def site(docker_client: DockerClient) -> Iterator[Site]:
     for deployment_id in made.docker.deployments(did):
         with contextlib.suppress(Exception):
             made.docker.remove_deployment(deployment_id)
+    made.docker.stand_by(wanted=False)

@@ -225,7 +225,7 @@ class Launch:
         if provision.host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
-            self._own_network = self._networks.choose(request.deployment_id)
+            self._own_network = self._networks.ensure(request.deployment_id)
             return self._own_network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
@@ -236,10 +236,8 @@ class Launch:
         return f"{provision.OF_CONTAINER}{found[0]['Id']}"
 
     def _created(self, document: dict[str, Any]) -> str:
-        """Create the container, and before it the deployment's network if that is missing."""
+        """Create the container and return its id."""
         client, deployment = self._engine.client(), self._request.deployment_id
-        if self._own_network:
-            self._networks.ensure(deployment)
         made = str(client.create_container_from_config(document, name=self._name)["Id"])  # type: ignore[no-untyped-call]
         if self._own_network and self._own_network != self._networks.name(deployment):
             # The network may belong to another deployment by now, because this one has ended meanwhile.

@@ -1,8 +1,9 @@
-"""Creates and removes the private bridge network that the containers of a deployment share.
+"""Gives each deployment a private bridge network, which its containers share.
 
-An engine needs a tenth of a second to create a network, so a node that runs containers keeps an unused one ready. The
-name and the labels of a network cannot change. Its label `dms.deployment` is therefore `spare-..` for ever, and a file
-says which deployment has it.
+An engine needs a tenth of a second to create or remove a network, and handles one at a time. A node therefore passes
+the empty network of an ended deployment on to the next one. The name and the labels of a network cannot change, so its
+label `dms.deployment` is `spare-..`, and a file says which deployment has it. Earlier releases also made networks with
+the deployment's id as that label. Those serve only their deployment.
 """
 
 from __future__ import annotations
@@ -11,11 +12,10 @@ import fcntl
 import hashlib
 import json
 import os
-import threading
 import uuid
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
 from pathlib import Path
 
@@ -47,13 +47,14 @@ POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
 POOL_DEFAULT = "10.213.0.0/16"
 PREFIX = 24
 TRIES = 5
-LOCKS = 16
 SPARE = "spare-"
+# The most empty networks that a busy node keeps. An engine has addresses for about thirty, also for other programs.
+UNUSED_MAX = 8
 
 
-def network_name(node_did: str, deployment_id: str) -> str:
-    """Return the name of a deployment's network. It is short, and unique among the nodes that share the engine."""
-    return "dms-" + hashlib.sha256(f"{node_did}\0{deployment_id}".encode()).hexdigest()[:20]
+def network_name(node_did: str, label: str) -> str:
+    """Return the name of the network with a label. It is short, and unique among the nodes that share the engine."""
+    return "dms-" + hashlib.sha256(f"{node_did}\0{label}".encode()).hexdigest()[:20]
 
 
 @contextmanager
@@ -69,49 +70,54 @@ def locked(path: Path) -> Iterator[None]:
 
 
 @dataclass(slots=True)
-class Spares:
-    """The networks that were made before their deployments, by their labels.
+class Assignments:
+    """The labels of a node's networks: the `unused` ones, and the `taken` ones by the ids of their deployments."""
 
-    `ready` is the unused one; `taken` has the others by the ids of their deployments.
-    """
-
-    ready: str = ""
+    unused: list[str] = field(default_factory=list)
     taken: dict[str, str] = field(default_factory=dict)
 
 
-class SparesFile:
-    """Where all processes of a node read and change its `Spares`."""
+class AssignmentsFile:
+    """Where all processes of a node read and change its `Assignments`."""
 
     def __init__(self, path: Path, lock_path: Path) -> None:
         self._path = path
         self._lock_path = lock_path
 
-    def read(self) -> Spares:
-        """Return the present state."""
+    def _stored(self) -> Assignments | None:
         try:
-            return Spares(**json.loads(self._path.read_text()))
+            stored = json.loads(self._path.read_text())
         except (FileNotFoundError, ValueError):
-            return Spares()
+            return None
+        return Assignments(stored.get("unused", []), stored["taken"])
+
+    def read(self) -> Assignments:
+        """Return the present state."""
+        return self._stored() or Assignments()
 
     @property
     def lost(self) -> bool:
-        """Whether there is no file: this is a new node, or somebody has deleted it."""
-        return not self._path.exists()
+        """Whether there is no readable file: this is a new node, or the file was deleted or damaged."""
+        return self._stored() is None
 
     @contextmanager
-    def changing(self) -> Iterator[Spares]:
+    def changing(self) -> Iterator[Assignments]:
         """Store what the block changes. Other processes wait meanwhile."""
         with locked(self._lock_path):
-            spares = self.read()
-            yield spares
+            networks = self.read()
+            yield networks
             try:
                 self._path.parent.mkdir(parents=True, exist_ok=True)
                 temporary = self._path.with_suffix(".new")
-                temporary.write_text(json.dumps({"ready": spares.ready, "taken": spares.taken}))
+                temporary.write_text(json.dumps(asdict(networks)))
                 temporary.replace(self._path)
             except OSError as error:
                 detail = f"the node could not store whose its networks are: {error}"
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+
+
+def _new_label() -> str:
+    return f"{SPARE}{uuid.uuid4().hex[:12]}"
 
 
 class Networks:
@@ -123,106 +129,99 @@ class Networks:
     def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
         self._engine = engine
         self._node_did = node_did
-        self._lock_path = home / "run" / "docker-network.lock"
-        self._spares = SparesFile(home / "work" / "networks.json", self._lock_path)
-        self._used = False  # whether a deployment has needed a network since the last spare one was made
-        self._keeps = True  # whether the next deployment may have the networks of ended ones
+        self._turn = home / "run" / "docker-network.create.lock"
+        self._file = AssignmentsFile(home / "work" / "networks.json", home / "run" / "docker-network.lock")
+        self._used = False  # whether a deployment has needed a network since the last `stand_by`
+        self._keeps = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
-        self._choice = threading.Lock()
-        self._chosen: set[IPv4Network] = set()  # for networks that are being made
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
         return self._named(self._label(deployment_id))
 
     def _label(self, deployment_id: str) -> str:
-        return self._spares.read().taken.get(deployment_id, deployment_id)
+        return self._file.read().taken.get(deployment_id, deployment_id)
 
     def _named(self, label: str) -> str:
         return network_name(self._node_did, label)
 
-    def choose(self, deployment_id: str) -> str:
-        """Return the name of the deployment's network. A deployment without a network gets the one that is ready."""
-        self._used = self._keeps = True
-        if self._spares.lost:
-            self.deployments(self._node_did)  # finds out whose the networks are
-        spares = self._spares.read()
-        if spares.ready and deployment_id not in spares.taken:
-            with self._locked(deployment_id), self._engine.errors("looking for the deployment's network"):
-                self._take(deployment_id)
-        return self.name(deployment_id)
-
-    def _take(self, deployment_id: str) -> None:
-        own = self._named(deployment_id)
-        if own in self._known or self._engine.client().networks(names=[own]):
-            return
-        with self._spares.changing() as spares:
-            if spares.ready and deployment_id not in spares.taken:
-                spares.taken[deployment_id], spares.ready = spares.ready, ""
-                self._known.add(self._named(spares.taken[deployment_id]))
-
-    @contextmanager
-    def _locked(self, deployment_id: str) -> Iterator[None]:
-        """Decide and create in one process at a time.
-
-        Networks of different deployments are made at the same time; a few locks suffice for that.
-        """
-        number = int(self._named(deployment_id)[-2:], 16) % LOCKS
-        with locked(self._lock_path.with_suffix(f".{number}.lock")):
-            yield
-
     def ensure(self, deployment_id: str) -> str:
-        """Return the name of the deployment's network, and create the network when it does not exist."""
-        name = self.choose(deployment_id)
-        if name in self._known:
+        """Return the name of the deployment's network. One without a network gets an unused one, or a new one."""
+        self._used = self._keeps = True
+        if self._file.lost:
+            self.deployments(self._node_did)  # finds out whose the networks are
+        if (name := self.name(deployment_id)) in self._known:
             return name
-        with self._locked(deployment_id), self._engine.errors("making the deployment's network"):
-            label = self._label(deployment_id)
-            name = self._named(label)
-            if name not in self._known:
-                self._create(name, label)
+        with self._engine.errors("making the deployment's network"):
+            if self._engine.client().networks(names=[name]):
                 self._known.add(name)
-        return name
+                return name
+            if label := self._take(deployment_id):
+                return self._named(label)
+            # Deployments wait for their turn here and not in the engine, because a network may become free meanwhile.
+            with locked(self._turn):
+                return self._named(self._take(deployment_id) or self._make(deployment_id))
+
+    def _take(self, deployment_id: str) -> str:
+        """Return the label of the deployment's network, which may be an unused one; nothing if it has to be made."""
+        with self._file.changing() as networks:
+            if networks.unused and deployment_id not in networks.taken:
+                networks.taken[deployment_id] = networks.unused.pop()
+                self._known.add(self._named(networks.taken[deployment_id]))
+            label = networks.taken.get(deployment_id, "")
+            return label if self._named(label) in self._known else ""
+
+    def _make(self, deployment_id: str) -> str:
+        """Create the deployment's network and return its label."""
+        # The file comes first, because the sweep removes a network that belongs to nobody.
+        with self._file.changing() as networks:
+            label = networks.taken.setdefault(deployment_id, _new_label())
+        self._create(label)
+        self._known.add(self._named(label))
+        return label
 
     def forget(self, deployment_id: str) -> None:
         """Forget that the network exists, so that the next `ensure` asks the engine."""
         self._known.discard(self.name(deployment_id))
 
     def stand_by(self, *, wanted: bool) -> None:
-        """Have a network ready for the next deployment if there was one lately; remove it if it is not `wanted`."""
+        """Have one unused network if a deployment has needed one lately, and none if it is not `wanted`."""
         # If the engine cannot create one, the next deployment leads here again.
         used, self._used = self._used, False
         self._keeps = wanted
-        ready = self._spares.read().ready
-        if not wanted and ready:
-            with self._spares.changing() as spares:
-                ready, spares.ready = spares.ready, ""
-            self.remove(ready)
-        elif wanted and used and not ready:
-            label = f"{SPARE}{uuid.uuid4().hex[:12]}"
-            with self._engine.errors("making a network for the next deployment"):
-                self._create(self._named(label), label)
+        unused, most = self._file.read().unused, int(wanted)
+        if len(unused) > most:
+            with self._file.changing() as networks:
+                networks.unused, surplus = networks.unused[:most], networks.unused[most:]
+            for label in surplus:
+                self.remove(label)
+        elif wanted and used and not unused:
+            label = _new_label()
+            with locked(self._turn), self._engine.errors("making a network for the next deployment"):
+                self._create(label)
             if not self._offer(label):
                 self.remove(label)
 
     def _offer(self, label: str) -> bool:
-        """Let the next deployment have an unused network. Return False if another one is ready."""
-        with self._spares.changing() as spares:
-            if not spares.ready:
-                spares.ready = label
-            return spares.ready == label
+        """Let the next deployment have an empty network. Return False if there are enough."""
+        with self._file.changing() as networks:
+            if len(networks.unused) < UNUSED_MAX:
+                networks.unused.append(label)
+            return label in networks.unused
 
     def _keep(self, deployment_id: str, label: str) -> bool:
-        """Keep the spare network of an ended deployment for the next one. Return False if it has to be removed."""
-        with self._spares.changing() as spares:
-            if spares.ready:
-                return False
+        """Keep the network of an ended deployment for the next one. Return False if the caller has to remove it."""
+        with self._file.changing() as networks:
+            if networks.taken.get(deployment_id) != label:
+                return (
+                    True  # another caller was first, and the network may belong to the next deployment by now
+                )
             # First of all: a container that is created later finds that its deployment has another network by now.
-            spares.taken.pop(deployment_id, None)
+            del networks.taken[deployment_id]
         if self._is_empty(self._named(label)) and self._offer(label):
             return True
-        with self._spares.changing() as spares:
-            spares.taken.setdefault(deployment_id, label)
+        with self._file.changing() as networks:
+            networks.taken.setdefault(deployment_id, label)
         return False
 
     def _is_empty(self, name: str) -> bool:
@@ -253,8 +252,9 @@ class Networks:
             detail = f"the deployment's network is in use: {refusal}; {advice}"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
         if label != deployment_id:
-            with self._spares.changing() as spares:
-                spares.taken.pop(deployment_id, None)
+            with self._file.changing() as networks:
+                if networks.taken.get(deployment_id) == label:
+                    del networks.taken[deployment_id]
 
     def _refusal(self, name: str) -> str:
         """Remove the network; return the engine's message when it is still in use, else an empty text."""
@@ -277,15 +277,15 @@ class Networks:
             found = self._engine.client().networks(filters={"label": [f"{LABEL}.node={node_did}"]})
             marks = [(network.get("Labels") or {}).get(f"{LABEL}.deployment") for network in found]
             labels = [str(label) for label in marks if label]
-            spares = self._spares.read()
-            known = {spares.ready, *spares.taken.values()}
+            networks = self._file.read()
+            known = {*networks.unused, *networks.taken.values()}
             unknown = [label for label in labels if label.startswith(SPARE) and label not in known]
             users = {user: label for label in unknown if (user := self._user(self._named(label)))}
-        if users or self._spares.lost:
-            with self._spares.changing() as spares:
-                spares.taken = users | spares.taken
-        whose = {label: deployment_id for deployment_id, label in spares.taken.items()}
-        return [whose.get(label, label) for label in labels if label != spares.ready]
+        if users or self._file.lost:
+            with self._file.changing() as networks:
+                networks.taken = users | networks.taken
+        whose = {label: deployment_id for deployment_id, label in networks.taken.items()}
+        return [whose.get(label, label) for label in labels if label not in networks.unused]
 
     def _user(self, name: str) -> str:
         """Return the deployment whose containers are in the network; an empty text without any."""
@@ -309,34 +309,29 @@ class Networks:
                     client.disconnect_container_from_network(end["Name"], name, force=True)
         return True
 
-    def _create(self, name: str, label: str) -> None:
+    def _create(self, label: str) -> None:
+        """Create a network unless it exists. The caller has the turn."""
+        name = self._named(label)
         labels = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": label}
         addresses: IPAMConfig | None = None
         refused: list[IPv4Network] = []
-        try:
-            for _ in range(TRIES):
-                try:
-                    self._engine.client().create_network(
-                        name, driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
-                    )
+        for _ in range(TRIES):
+            try:
+                self._engine.client().create_network(
+                    name, driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
+                )
+                return
+            except APIError as error:
+                text = words(error)
+                if error.status_code == 409 and "already exists" in text:
                     return
-                except APIError as error:
-                    text = words(error)
-                    if error.status_code == 409 and "already exists" in text:
-                        return
-                    if "address pool" not in text and "Pool overlaps" not in text:
-                        raise
-                # The engine's default pool has room for about thirty networks. Further ones get a smaller subnet here.
-                with self._choice:
-                    subnet = self._free_subnet({*refused, *self._chosen}, name)
-                    if subnet is None:
-                        break
-                    refused.append(subnet)
-                    self._chosen.add(subnet)
-                addresses = IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet))])
-        finally:
-            with self._choice:
-                self._chosen.difference_update(refused)
+                if "address pool" not in text and "Pool overlaps" not in text:
+                    raise
+            # The engine's default pool has room for about thirty networks. Further ones get a smaller subnet here.
+            if (subnet := self._free_subnet(refused, name)) is None:
+                break
+            refused.append(subnet)
+            addresses = IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet))])
         detail = (
             f"address_pool_exhausted: no free addresses for another network; shut deployments down, add "
             f"default-address-pools to the engine's configuration, or set {POOL_VARIABLE} to a larger range"
