@@ -35,7 +35,7 @@ from deployments.selectors import (
 from deployments.services.removal import deployments_delete
 from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
-from deployments.services.submit import deployment_submit, read_given, warnings_before
+from deployments.services.submit import deployment_submit, name_of, read_given, warnings_before
 from deployments.services.teams import demand_owner, own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
@@ -65,7 +65,8 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         # The original has no member for the deadline: it uses the message's expiry.
         deadline_s = (call.expires_at - call.now).total_seconds()
     given = read_given(request.ensemble, strict=request.strict)
-    demand_agreement(call.invoker, call.node, given, agreed=request.agreed)
+    replaces = name_of(given.parsed.required(), request.name) if request.replace else ""
+    demand_agreement(call.invoker, call.node, given, agreed=request.agreed, replaces=replaces)
     deployment = deployment_submit(
         owner=call.invoker,
         node=call.node,

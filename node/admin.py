@@ -190,7 +190,7 @@ class ReservationAdmin(ReadOnlyAdmin):
 class PortReservationAdmin(ReadOnlyAdmin):
     """Reserved ports."""
 
-    list_display = ["port", "node", "allocation_id", "created_at"]
+    list_display = ["port", "node", "allocation_id", "heir", "created_at"]
     list_select_related = ["node"]
     search_fields = ["=port", "allocation_id"]
 

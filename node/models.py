@@ -188,7 +188,8 @@ class Reservation(models.Model):
     """One line of the ledger: resources of a node that are reserved for one allocation.
 
     A line is committed (the original says locked) and becomes allocated when the allocation starts. It is deleted
-    when it is released. A committed line expires by itself.
+    when it is released. A committed line expires by itself. A line with `predecessors` shares their room, and stays
+    committed while one of them has a line on the node.
     """
 
     class State(models.TextChoices):
@@ -208,22 +209,28 @@ class Reservation(models.Model):
     gpus = models.JSONField(default=list, blank=True, help_text="Identity and VRAM of each GPU share.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     expires_at = models.DateTimeField(null=True, blank=True, help_text="Only while committed.")
+    predecessors = models.JSONField(
+        default=list, blank=True, help_text="Ids of the deployments in whose room it was committed."
+    )
 
     def __str__(self) -> str:
         return f"{self.state} for {self.allocation_id}"
 
 
 class PortReservation(models.Model):
-    """One port of a node that is reserved for one allocation."""
+    """One port of a node that is reserved for one allocation. A port has one holder, and may have heirs."""
 
     node = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="ports")
     port = models.PositiveIntegerField()
     allocation_id = models.CharField(max_length=255, db_index=True)
+    heir = models.BooleanField(default=False, help_text="It gets the port when a predecessor releases it.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:
         constraints = [
-            models.UniqueConstraint(fields=["node", "port"], name="port_held_once"),
+            models.UniqueConstraint(
+                fields=["node", "port"], condition=models.Q(heir=False), name="port_held_once"
+            ),
             models.CheckConstraint(
                 condition=models.Q(port__gte=1) & models.Q(port__lte=65_535), name="port_is_a_port"
             ),

@@ -56,7 +56,14 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
     usage = usage_of(call.node)
     given = read_given(request.ensemble, strict=request.strict)
     demand_secrets(call.invoker, given.parsed.required())
-    made = plan(owner=call.invoker, node=call.node, ensemble=given, usage=usage, name=request.name)
+    made = plan(
+        owner=call.invoker,
+        node=call.node,
+        ensemble=given,
+        usage=usage,
+        name=request.name,
+        replace_same=request.replace,
+    )
     config = volumes_adopted(call.invoker, given.parsed.required())
     return PlanResponse(
         placeable=made.placeable,

@@ -21,6 +21,7 @@ from deployments.bids.services import bidding
 from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
+from deployments.bids.services.predecessors import predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Problem
@@ -44,7 +45,7 @@ from deployments.rules.machines import apart_warnings, one_machine_reasons
 from deployments.rules.reasons import Line, complete, line, may_pass
 from deployments.services.submit import Given, name_of, read_given
 from deployments.volume.places import request_for
-from deployments.volume.services import volumes_adopted
+from deployments.volume.services import unfinished_called, volumes_adopted
 from node.capability.rules.comparator import Compared
 from node.capability.rules.money import Money, Total
 from node.machine.rules.resources import sum_of
@@ -79,7 +80,7 @@ def previews(
     for number, node in enumerate(nodes):
         measured = usage if number == 0 else None
         first = ahead if number == 0 else ahead.on(node)
-        fitting = Fitting(node, measured, ahead=first)
+        fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
         bidder = Bidder(node, NOBODY, 0, now, fitting.spare(), hosts[node.pk])
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
@@ -92,17 +93,20 @@ def previews(
         return priced, reasons
     listed, silent = sites_to_ask(requested)
     peers = list(Peer.objects.filter(did__in=listed))
+    told = [predecessors_at(owner, requested.claimant.predecessors.ids, peer) for peer in peers]
     if peers:
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
-            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers):
+            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, told):
                 reasons += _taken(peer, answers, priced)
                 if why:
                     silent[peer.did] = why
     return priced, reasons + silent_lines(silent)
 
 
-def _asked(requested: Requested, peer: Peer) -> tuple[Peer, list[Answer], str]:
-    document = requested.document(NOBODY, 0) | {"Plan": True}
+def _asked(
+    requested: Requested, peer: Peer, predecessors: Mapping[str, Any]
+) -> tuple[Peer, list[Answer], str]:
+    document = requested.document(NOBODY, 0) | {"Plan": True, **predecessors}
     keys = peer_keys(peer)
     items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
     try:
@@ -157,15 +161,19 @@ def plan(
     usage: Mapping[str, Any] | None = None,
     own_site: bool = False,
     name: str = "",
+    replace_same: bool = False,
 ) -> Plan:
     """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
 
     The plan uses the same code and the same ledger as bids, so a deployment with this `name` gets the same result.
+    `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
     config = volumes_adopted(owner, given.parsed.required())
     ahead = queue.ahead_of(node, bidding.demand_of(config), owner=owner)
-    requested = request_for(owner, config, name_of(config, name))
+    called = name_of(config, name)
+    before = list(unfinished_called(owner, called).values_list("pk", flat=True)) if replace_same else []
+    requested = request_for(owner, config, called, before)
     priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
     until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
     links = links_between(config, cheapest_first(config, priced), NOBODY, until, light_limits(priced))
@@ -174,7 +182,13 @@ def plan(
     nodes = {str(item.node.pk): item.node for item in priced}
     placement, disputes = explain_conflict(problem, placement, [item.terms.beside for item in priced])
     placed = _Placed(config, nodes, problem.offers, explain(problem, placement), priced)
-    refused = quota_reasons(owner, bidding.demand_of(config), running_time_s=config.max_runtime_s or None)
+    refused = quota_reasons(
+        owner,
+        bidding.demand_of(config),
+        succeeds=called if replace_same else "",
+        predecessors=before,
+        running_time_s=config.max_runtime_s or None,
+    )
     reasons = [line(item, peer=node.name) for item in refused]
     forbidden = bool(reasons)
     reasons += disputes

@@ -49,16 +49,33 @@ def limit_set(identity: Identity, value: Mapping[str, str]) -> Money | None:
     return limit
 
 
-def question_of(owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given) -> Question:
-    """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time."""
+def question_of(
+    owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given, *, replaces: str = ""
+) -> Question:
+    """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time.
+
+    `replaces`: the name of the deployments that it would replace.
+    """
     limit = limit_of(owner)
-    return Question() if limit is None else _question(limit, owner, node, ensemble)
+    return (
+        Question()
+        if limit is None
+        else _question(limit, owner, node, ensemble, replaces, replace_same=bool(replaces))
+    )
 
 
 def _question(
-    limit: Money, owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given, name: str = ""
+    limit: Money,
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | Given,
+    name: str = "",
+    *,
+    replace_same: bool = False,
 ) -> Question:
-    made = plan(owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), name=name)
+    made = plan(
+        owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), name=name, replace_same=replace_same
+    )
     why = ""
     if made.price.above(limit):
         why = f"it costs {made.price.words}; your limit is {limit.words} an hour"
@@ -68,13 +85,18 @@ def _question(
 
 
 def demand_agreement(
-    owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given, *, agreed: bool
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | Given,
+    *,
+    agreed: bool,
+    replaces: str = "",
 ) -> None:
     """Raise Refusal if an ensemble costs more than its owner's limit and they have not agreed to that.
 
     People without a limit are never refused, so their programs need not know the member `Agreed`.
     """
-    if not agreed and (why := question_of(owner, node, ensemble).why):
+    if not agreed and (why := question_of(owner, node, ensemble, replaces=replaces).why):
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
 
 

@@ -1,7 +1,8 @@
 """Quotas: the limits, their use, and which limits a new deployment would exceed.
 
 The resources of a deployment count from its submission until its end, even while it waits in the queue or starts. A
-waiting deployment can therefore never exceed the quota later.
+waiting deployment can therefore never exceed the quota later. A successor and its predecessors never run at once, so
+the larger of them counts.
 """
 
 from __future__ import annotations
@@ -34,6 +35,12 @@ class Amounts:
     def __add__(self, other: Amounts) -> Amounts:
         """Return the sum of both."""
         return Amounts(*(getattr(self, item.name) + getattr(other, item.name) for item in fields(Amounts)))
+
+    def __or__(self, other: Amounts) -> Amounts:
+        """Return the larger of both for each resource."""
+        return Amounts(
+            *(max(getattr(self, item.name), getattr(other, item.name)) for item in fields(Amounts))
+        )
 
     @classmethod
     def of(cls, demand: Demand) -> Self:

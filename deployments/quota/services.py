@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from django.db import transaction
 from django.db.models import Q, Sum
@@ -10,6 +10,7 @@ from django.db.models import Q, Sum
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.predecessors import replaced_by
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Quota
 from deployments.queue.rules.demand import Demand
@@ -34,19 +35,28 @@ def limits_of(identity: Identity) -> tuple[Limits, Limits, Limits]:
     return own.over(everybody), own, everybody
 
 
-def used_by(owners: Iterable[Identity], *, without: str = "", succeeds: str = "") -> dict[int, Amounts]:
+def used_by(
+    owners: Iterable[Identity], *, without: str = "", succeeds: str = "", predecessors: Collection[str] = ()
+) -> dict[int, Amounts]:
     """Return the resources that each owner's unfinished deployments, volumes and kept containers use.
 
-    Do not count the deployment `without`, nor those called `succeeds` that are being stopped.
+    Do not count the deployment `without`, its `predecessors`, nor those called `succeeds` that are being stopped.
     """
     people = list(owners)
     volumes, kept = volumes_of(people), _kept_by(people, without)
     found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept.get(one.pk, 0)) for one in people}
-    rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED).exclude(pk=without)
+    rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED)
+    rows = rows.exclude(pk__in=[without, *predecessors])
     if succeeds:
         rows = rows.exclude(stop_wanted=True, name=succeeds)
-    for row in rows.only("owner_id", "demand").iterator():
-        found[row.owner_id] += Amounts.of(demand_in(row))
+    counted: dict[tuple[int, str], Amounts] = {}
+    for row in (
+        rows.only("owner_id", "demand", "predecessors", "running_at").order_by("created_at").iterator()
+    ):
+        before = sum((counted.pop((row.owner_id, key), Amounts()) for key in replaced_by(row)), Amounts())
+        counted[row.owner_id, row.pk] = Amounts.of(demand_in(row)) | before
+    for (owner_id, _), amounts in counted.items():
+        found[owner_id] += amounts
     return found
 
 
@@ -71,16 +81,17 @@ def quota_reasons(
     *,
     without: str = "",
     succeeds: str = "",
+    predecessors: Collection[str] = (),
     running_time_s: float | None = None,
 ) -> tuple[Reason, ...]:
     """Return a reason for each limit of the owner that `demand` would exceed.
 
-    `without` and `succeeds` are those of `used_by`.
+    `without`, `succeeds` and `predecessors` are those of `used_by`.
     """
     limits = limits_of(owner)[0]
     if not limits:
         return ()
-    used = used_by([owner], without=without, succeeds=succeeds)[owner.pk]
+    used = used_by([owner], without=without, succeeds=succeeds, predecessors=predecessors)[owner.pk]
     volumes = volumes_of([owner]).get(owner.pk, 0)
     kept = _kept_by([owner], without).get(owner.pk, 0)
     return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept)
@@ -92,9 +103,10 @@ def enforce(
     *,
     without: str = "",
     succeeds: str = "",
+    predecessors: Collection[str] = (),
     running_time_s: float | None = None,
 ) -> None:
-    """Raise Refusal if `demand` would exceed a limit of the owner. `without` and `succeeds` are those of `used_by`.
+    """Raise Refusal if `demand` would exceed a limit of the owner. The options are those of `quota_reasons`.
 
     Call this in the transaction that accepts the deployment: it locks the owner's row against concurrent requests.
     """
@@ -102,7 +114,14 @@ def enforce(
     if not limits_of(owner)[0]:
         return
     Identity.objects.select_for_update(no_key=True).filter(pk=owner.pk).values_list("pk").first()
-    reasons = quota_reasons(owner, demand, without=without, succeeds=succeeds, running_time_s=running_time_s)
+    reasons = quota_reasons(
+        owner,
+        demand,
+        without=without,
+        succeeds=succeeds,
+        predecessors=predecessors,
+        running_time_s=running_time_s,
+    )
     if reasons:
         raise Refusal(
             "quota_exceeded",

@@ -16,6 +16,7 @@ from typing import Annotated, Any
 from pydantic import Field, field_validator
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.bids.rules.request import PREDECESSORS_MAX
 from deployments.exec.behaviors import ExecOptions
 from deployments.logs.rules.cursor import Cursor
 from deployments.logs.rules.query import PREVIOUS, LogQuery
@@ -27,7 +28,7 @@ LEASE_MAX_S = 1e9
 
 
 class BidRequestMessage(Message):
-    """The original's EnsembleBidRequest, with the further members `Price`, `Plan` and `Sample`."""
+    """The original's EnsembleBidRequest, with the further members from `Price` on."""
 
     id: str = Field(alias="ID", pattern=ID_PATTERN)
     nonce: int = Field(alias="Nonce", ge=0, lt=2**63)
@@ -41,6 +42,18 @@ class BidRequestMessage(Message):
         None,
         alias="Sample",
         description="The wave, if the request goes out by gossip: Wave, Above and Rate (see docs/network.md).",
+    )
+    predecessors: list[Annotated[str, Field(pattern=ID_PATTERN)]] = Field(
+        default_factory=list,
+        alias="Predecessors",
+        max_length=PREDECESSORS_MAX,
+        description="Ids of the ensembles that this one replaces. What their jobs hold counts as free for it.",
+    )
+    person: str = Field(
+        "",
+        alias="Person",
+        pattern=f"^({KEY_PATTERN})?$",
+        description="Whose predecessors they are, as in a commit.",
     )
 
 

@@ -6,7 +6,7 @@ in the ensemble and `failure_recovery: redeploy` take it away from them, and the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -18,6 +18,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
+from deployments.bids.services.predecessors import claimant_for, claimant_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment, Share
 from deployments.remote.volume.selectors import name_of
@@ -104,14 +105,16 @@ def names_mounted(ensemble: Ensemble, node: str) -> set[str]:
     return {name for one in allocations for volume in one.volumes if (name := name_of(volume))}
 
 
-def places_of(owner: Identity, ensemble: Ensemble, called: str, key: str = "") -> dict[str, Place]:
+def places_of(
+    owner: Identity, ensemble: Ensemble, called: str, key: str = "", predecessors: Collection[str] = ()
+) -> dict[str, Place]:
     """Return the place of each ensemble node of the owner's deployment with the name `called` and the id `key`."""
     mounted = {name: names_mounted(ensemble, name) for name in ensemble.nodes}
     wanted = set().union(*mounted.values())
     unnamed = Q(deployment_name=called, allocation_name__in=list(ensemble.allocations))
     if key:
-        # Deployments of one name that run side by side have unnamed volumes of their own.
-        beside = unfinished_called(owner, called).exclude(pk=key)
+        # Deployments of one name that run side by side have unnamed volumes of their own. A successor takes them over.
+        beside = unfinished_called(owner, called).exclude(pk__in=[key, *predecessors])
         unnamed &= ~Q(deployment_key__in=beside.values("pk"))
     found = Volume.objects.filter(Q(name__in=wanted) | unnamed, owner=owner, delete_wanted=False)
     rows = list(found.select_related("node").order_by(F("mounted_at").desc(nulls_last=True), "pk"))
@@ -151,16 +154,19 @@ def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:
     ]
 
 
-def request_for(owner: Identity, ensemble: Ensemble, called: str) -> Requested:
+def request_for(
+    owner: Identity, ensemble: Ensemble, called: str, predecessors: Collection[str] = ()
+) -> Requested:
     """Return the bid request for an ensemble that would be the owner's deployment with the name `called`."""
-    return _held(Requested.of(ensemble), places_of(owner, ensemble, called))
+    asked = replace(Requested.of(ensemble), claimant=claimant_for(owner.pk, "", predecessors))
+    return _held(asked, places_of(owner, ensemble, called))
 
 
 def request_of(deployment: Deployment, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
     """Return the bid request for a deployment, or for its ensemble nodes with these names."""
-    places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk)
+    places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors)
     held = {name: place for name, place in places.items() if not _may_leave(deployment, place)}
-    return _held(Requested.of(ensemble, names), held)
+    return _held(replace(Requested.of(ensemble, names), claimant=claimant_of(deployment)), held)
 
 
 def _held(asked: Requested, places: Mapping[str, Place]) -> Requested:
@@ -206,7 +212,7 @@ def note_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[
     """Say on the timeline which volumes the ensemble nodes leave behind as they come to these nodes."""
     if Node.known.count() == 1:
         return  # there is no other node on which a volume could stay
-    places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk)
+    places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors)
     for name, node in nodes.items():
         for text in places[name].left_behind(node):
             record(deployment, "notice", text, left_behind=True)

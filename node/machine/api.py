@@ -135,6 +135,7 @@ class ReservationSerializer(serializers.ModelSerializer[Reservation]):
             "gpus",
             "created_at",
             "expires_at",
+            "predecessors",
         )
 
 
@@ -145,7 +146,7 @@ class PortSerializer(serializers.ModelSerializer[PortReservation]):
 
     class Meta:
         model = PortReservation
-        fields = ("id", "port", "node", "allocation_id", "created_at")
+        fields = ("id", "port", "node", "allocation_id", "heir", "created_at")
 
 
 class ForeignContainerSerializer(serializers.ModelSerializer[ForeignContainer]):

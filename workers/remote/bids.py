@@ -23,6 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
 from deployments.bids.services import rounds, sampling
+from deployments.bids.services.predecessors import sites_told
 from deployments.models import BidRequest
 from deployments.placement.services.choice import round_suffices
 from node.logger.rules.context import inheriting
@@ -99,7 +100,8 @@ def _ask_unknown(request: BidRequest, count: int) -> None:
 def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None]) -> None:
     key = sampling.key_of_request(request)
     pinned = {item["V1"].get("Peer", "") for item in request.request["Request"]} - {""}
-    drawn = {peer.did: peer for peer in peers if pinned & set(peer_keys(peer))}
+    lending = sites_told(request, peers)
+    drawn = {peer.did: peer for peer in peers if peer.did in lending or pinned & set(peer_keys(peer))}
     asking: dict[str, Future[None]] = {}
     told: set[str] = set()
     pool = ThreadPoolExecutor(NUMBERS.bid_requests_at_once, "bids")
@@ -115,6 +117,8 @@ def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidReq
     try:
         directly(named := list(drawn))
         tally = begin(NUMBERS.bids_wanted, len(peers))
+        # A site answers a round once, and gossip does not name the predecessors: it must not arrive first.
+        _wait(lambda: all(asking[did].done() for did in lending), _until(request, tally.wave))
         while True:
             wave = tally.wave
             now = {peer.did: peer for peer in peers if wave.asks(key, peer.did)}

@@ -22,10 +22,12 @@ from deployments.secret.rules.references import secrets_of
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
 from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.succession import ANYBODY, Claimant
 
 NODES_MAX = 1_000
 PARTS_MAX = 10_000
 ALLOWANCES_MAX = 20
+PREDECESSORS_MAX = 100
 PRIVILEGED = "privileged"
 MAX_RUNTIME = "MaxRuntime"
 PORT_ADDRESS, PORT_PROTOCOLS = "port_address", "port_protocols"
@@ -163,13 +165,15 @@ class Requested:
     """The content of a bid request. `price` is the offered price per hour, None if there is none.
 
     `lasts_s`: the seconds after which everything has ended, None if nobody knows. Only who ends soon enough may start
-    before the deployments that wait in a provider's queue.
+    before the deployments that wait in a provider's queue. `claimant`: for whom this site's nodes seek room; it is not
+    part of the message.
     """
 
     nodes: tuple[RequestedNode, ...]
     excluded: frozenset[str] = frozenset()
     price: Money | None = None
     lasts_s: float | None = None
+    claimant: Claimant = ANYBODY
 
     @classmethod
     def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:

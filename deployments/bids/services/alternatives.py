@@ -55,8 +55,8 @@ def alternatives(
     alike = len({_gpus(asked) for asked in requested.nodes if any(_gpus(asked))}) == 1
     told = TOGETHER | GPUS if alike else TOGETHER
     names, short = set(), False
-    fitting = Fitting(node, usage, ahead=ahead)
-    preferences = OwnerPreferences(node, owner, requested.price)
+    fitting = Fitting(node, usage, ahead=ahead, claimant=requested.claimant)
+    preferences = OwnerPreferences(node, owner, requested)
     for asked in requested.nodes:
         if refused := {one["check"] for one in found[asked.name]}:
             if not refused <= told:

@@ -64,7 +64,7 @@ def offers(
     `usage`, `ahead` and `empty` are those of `Fitting`; `fitting` is an unused one of this node, if the caller has one.
     A reason is marked as passing if an empty node would not give it.
     """
-    fitting = fitting or Fitting(node, usage, ahead=ahead, empty=empty)
+    fitting = fitting or Fitting(node, usage, ahead=ahead, empty=empty, claimant=requested.claimant)
     found = _offers(node, requested, fitting, owner=owner, empty=empty)
     if any(found.values()) and not empty:
         lasting = _offers(node, requested, Fitting(node, empty=True), owner=owner, empty=True)
@@ -83,7 +83,7 @@ def _offers(
     owner: Identity,
     empty: bool,
 ) -> dict[str, list[Line]]:
-    preferences = OwnerPreferences(node, owner, requested.price, empty=empty)
+    preferences = OwnerPreferences(node, owner, requested, empty=empty)
     found = {}
     for asked in requested.nodes:
         reasons = _refusals(node, asked, requested.excluded, owner)

@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import RequestedNode
 from deployments.models import BidRequest
 from node.machine.rules.resources import Shortage
+from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
 from node.machine.services.ledger import LedgerItem, commit, release
 from node.models import Node, Onboarding, Reservation
 
@@ -29,7 +30,12 @@ def lock_s(node: Node) -> float | None:
 
 
 def bid_lock(
-    node: Node, request: BidRequest, asked: Sequence[RequestedNode], owner: Identity, now: datetime
+    node: Node,
+    request: BidRequest,
+    asked: Sequence[RequestedNode],
+    owner: Identity,
+    now: datetime,
+    predecessors: Predecessors = NO_PREDECESSORS,
 ) -> tuple[Reason, ...]:
     """Reserve what these ensemble nodes need, or nothing; return the reasons if it is not free."""
     locked_s = lock_s(node)
@@ -48,6 +54,7 @@ def bid_lock(
             owner=owner,
             items=items,
             expires_at=now + timedelta(seconds=locked_s),
+            predecessors=predecessors,
         )
     except Shortage as shortage:
         return shortage.reasons

@@ -8,26 +8,27 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
-from deployments.bids.rules.request import RequestedNode
-from node.capability.rules.money import Money
+from deployments.bids.rules.request import Requested, RequestedNode
 from node.capability.rules.preferences import Facts, compare
 from node.machine.rules.resources import Resources, sum_of
+from node.machine.services.balance import account_of
 from node.machine.services.kept import kept_bytes
 from node.models import Node, Reservation
-from node.selectors import amount_of, onboarded
+from node.selectors import onboarded
 from node.volume.services import volumes_bytes
 
 
 class OwnerPreferences:
     """Checks ensemble nodes of one orchestrator against the preferences of a node's owner; reads the database once."""
 
-    def __init__(self, node: Node, owner: Identity, price: Money | None, *, empty: bool = False) -> None:
+    def __init__(self, node: Node, owner: Identity, requested: Requested, *, empty: bool = False) -> None:
         """With `empty`, check as if nothing ran on the node, and for any time of day."""
         self._node, self._empty, self._taken = node, empty, Resources()
         if node.preferences:
             used = []
             if not empty:
-                used = [amount_of(row) for row in Reservation.objects.filter(node=node, owner=owner)]
+                account = account_of(Reservation.objects.filter(node=node, owner=owner), timezone.now())
+                used.append(account.without(account.apart_from(requested.claimant)).held())
                 used.append(Resources(disk_bytes=volumes_bytes(node, owner) + kept_bytes(node, owner=owner)))
             self._facts = Facts(
                 owner=owner.did,
@@ -35,7 +36,7 @@ class OwnerPreferences:
                 needed=Resources(),
                 held=sum_of(used),
                 onboarded=onboarded(node) or Resources(),
-                offered=price,
+                offered=requested.price,
                 now=timezone.now(),
             )
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -14,6 +15,7 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.locks import bid_unlock, lock_s
+from deployments.bids.services.predecessors import claimant_for, verified_predecessors
 from deployments.bids.services.rounds import own_answers, own_nodes
 from deployments.models import Bid, BidRequest
 from deployments.queue.rules.demand import Demand
@@ -35,7 +37,9 @@ def request_answer(
     """
     requested = Requested.parse(document)
     ensemble_id, nonce = str(document["ID"]), int(document["Nonce"])
-    row = BidRequest(site=invoker.did, ensemble_id=ensemble_id, round=nonce)
+    row = BidRequest(site=invoker.did, ensemble_id=ensemble_id, round=nonce, request=dict(document))
+    predecessors = verified_predecessors(row, str(document.get("Person", "")))
+    requested = replace(requested, claimant=claimant_for(invoker.pk, ensemble_id, predecessors))
     # Work of other sites comes after the deployments that wait here, like any that does not queue.
     parts = tuple(part for node in requested.nodes for part in node.parts)
     ahead = ahead_of(host_node(), Demand(parts, lasts_s=requested.lasts_s), owner=None)
@@ -45,7 +49,7 @@ def request_answer(
     if known is not None:
         return known
     _make_room(invoker.did)
-    row.request, row.closed_at, row.decided = dict(document), now, True
+    row.closed_at, row.decided = now, True
     locks = any(lock_s(node) for node in own_nodes())
     # Without locks, make the bids outside the transaction: there may be hundreds, and others wait to write.
     bids = [] if locks else own_answers(row, requested, None, owner=invoker, now=now, ahead=ahead)

@@ -21,6 +21,7 @@ from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
+from deployments.bids.services.predecessors import predecessors_told
 from deployments.models import Bid, BidRequest, Deployment, Share
 from deployments.rules import states
 from deployments.rules.reasons import Line, complete, line
@@ -98,7 +99,7 @@ def own_answers(
         # `usage` was measured on the host node, which is the first one; for the others the last sample counts.
         measured = (usage or usage_of(node)) if number == 0 else None
         first = ahead if number == 0 else ahead.on(node)
-        fitting = Fitting(node, measured, ahead=first)
+        fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
         spare = fitting.spare(own=not request.site)
         bidder = Bidder(node, request.ensemble_id, request.round, now, spare, hosts[node.pk])
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
@@ -127,7 +128,7 @@ def _lock(
 ) -> None:
     """Reserve what the node offers to another site; turn bids into refusals if that fails."""
     offered = [asked for asked in requested.nodes if not found[asked.name]]
-    for reason in bid_lock(node, request, offered, owner, now):
+    for reason in bid_lock(node, request, offered, owner, now, requested.claimant.predecessors):
         for asked in offered:
             found[asked.name].append(line(reason, subject=asked.name, peer=node.name))
 
@@ -200,7 +201,7 @@ def share_of_request(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
     """Return the bid request for one site, without ensemble nodes pinned to others; None if none remains."""
     ids = peer_keys(peer)
     listed = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]
-    return request.request | {"Request": listed} if listed else None
+    return request.request | {"Request": listed} | predecessors_told(request, peer) if listed else None
 
 
 def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:

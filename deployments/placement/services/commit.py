@@ -10,6 +10,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import named_ports, needed
+from deployments.bids.services.predecessors import claimant_of
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
@@ -68,6 +69,7 @@ def commit_again(deployment: Deployment, ensemble: Ensemble, rows: Iterable[Allo
             owner=deployment.owner,
             items=[_item(deployment, ensemble, row.ensemble_node, row.name) for row in by_node[node]],
             expires_at=_until(deployment),
+            predecessors=claimant_of(deployment).predecessors,
         )
         for row in by_node[node]:
             grant = granted[row.pk]
@@ -102,6 +104,7 @@ def promise(
             items=items,
             expires_at=until,
             usage=usage if own else None,
+            predecessors=claimant_of(deployment).predecessors,
         )
     return granted
 

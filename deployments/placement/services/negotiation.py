@@ -13,6 +13,7 @@ from typing import Any
 from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
+from deployments.bids.services.predecessors import replaced_by
 from deployments.bids.services.rounds import (
     COLLECT,
     reasons_of,
@@ -126,7 +127,13 @@ def commit_winners(
     own = {name: bid.node for name, bid in winners.items() if not bid.node.site}
     try:
         with transaction.atomic():
-            enforce(deployment.owner, demand_in(deployment), without=deployment.pk, succeeds=deployment.name)
+            enforce(
+                deployment.owner,
+                demand_in(deployment),
+                without=deployment.pk,
+                succeeds=deployment.name,
+                predecessors=replaced_by(deployment),
+            )
             commit_placement(deployment, ensemble, own, usage)
     except Refusal as refusal:
         peer = deployment.orchestrator.name

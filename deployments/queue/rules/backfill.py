@@ -16,8 +16,8 @@ Times are seconds of any clock.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from capabilities.rules.refusal import Reason
@@ -43,7 +43,8 @@ class Waiting:
     """A deployment in the queue. Its nodes are numbers of outlooks.
 
     `barred`: nodes that cannot run it. `held`: nodes that refuse it for another reason than resources, such as their
-    opening hours. Nobody knows when such a reason passes, so nothing is kept there.
+    opening hours. Nobody knows when such a reason passes, so nothing is kept there. `less`: its smaller demand on
+    the nodes where its predecessors hold room.
     """
 
     key: str
@@ -51,6 +52,11 @@ class Waiting:
     waited_s: float = 0.0
     barred: frozenset[int] = frozenset()
     held: frozenset[int] = frozenset()
+    less: Mapping[int, Demand] = field(default_factory=dict)
+
+    def on(self, number: int) -> Waiting:
+        """Return it with the demand that it has on one node."""
+        return replace(self, demand=self.less[number]) if number in self.less else self
 
 
 @dataclass(frozen=True, slots=True)
@@ -254,11 +260,13 @@ def look(
             continue
         foresee = planned < planned_max
         starts = {
-            number: math.inf if number in one.held else outlooks[number].start_of(one, foresee=foresee)
+            number: math.inf
+            if number in one.held
+            else outlooks[number].start_of(one.on(number), foresee=foresee)
             for number in open_to
         }
         number = min(open_to, key=lambda number: (starts[number], number in one.held, number))
-        turn = outlooks[number].join(one, foresee=foresee, held=number in one.held)
+        turn = outlooks[number].join(one.on(number), foresee=foresee, held=number in one.held)
         planned += bool(turn.lacks)
         found[one.key] = number, turn
     return found

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 from capabilities.rules.refusal import Reason
 from node.machine.rules.gpus import add_gpus
-from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, emptied, gaps, set_aside
-from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, emptied, gaps, set_aside
+from node.machine.rules.resources import Resources, Shortage, sum_of
+from node.machine.rules.succession import excess
 
 LASTS: Final = "lasts_s"
 
@@ -101,6 +103,23 @@ class FreeCapacity:
         )
         taken = self.taken - ports
         return FreeCapacity(replace(self.view, free=more), there, taken, self.ports + len(self.taken & ports))
+
+    def still_needed(self, demand: Demand, lent: Resources, ports: frozenset[int]) -> Demand:
+        """Return what a successor needs here beyond the amount and the ports that its predecessors lend it."""
+        needed = sum_of([replace(part, gpus=()) for part in demand.parts])
+        wanted = [Resources(gpus=part.gpus) for part in demand.parts if part.gpus]
+        with suppress(Shortage):  # then it waits for all its GPUs
+            room = self.with_more(lent)
+            needed = sum_of(
+                [needed, *decide(room.view, Demand(tuple(wanted)).items(), room.headroom).values()]
+            )
+            wanted = []
+        return replace(
+            demand,
+            parts=(replace(excess(needed, lent), traits=needed.traits), *wanted),
+            static=demand.static - ports,
+            dynamic=max(0, demand.dynamic - len(ports - demand.static)),
+        )
 
     def at_most(self, other: FreeCapacity) -> FreeCapacity:
         """Return what is free both here and in `other`."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import math
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 from uuid import UUID
 
@@ -10,32 +11,40 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.queue.rules.backfill import Ending
 from deployments.queue.rules.demand import LASTS
+from deployments.queue.services.holdings import Holdings
 from deployments.rules import states
-from node.models import Node, PortReservation, Reservation
-from node.selectors import amount_of
+from node.machine.rules.succession import Entry
 
 
-def endings(nodes: Sequence[Node], now: datetime) -> dict[UUID, list[Ending]]:
+def endings(holdings: Mapping[UUID, Holdings], now: datetime) -> dict[UUID, list[Ending]]:
     """Return for each node what is freed there at which time, without workloads that may run for ever.
 
     Jobs of other sites count, too. The number of queries does not depend on that of the nodes.
     """
-    ends = dict(_ends(nodes, now))
-    ports: dict[str, set[int]] = {}
-    for name, port in PortReservation.objects.filter(node__in=nodes).values_list("allocation_id", "port"):
-        ports.setdefault(name, set()).add(port)
+    ends = dict(_ends(list(holdings), now))
     soon = now + timedelta(seconds=NUMBERS.allocation_stop_grace_s)
-    found: dict[UUID, list[Ending]] = {node.pk: [] for node in nodes}
-    for line in Reservation.objects.filter(node__in=nodes):
+    return {node_id: list(_endings_of(held, ends, soon)) for node_id, held in holdings.items()}
+
+
+def _endings_of(held: Holdings, ends: Mapping[str, datetime | None], soon: datetime) -> Iterator[Ending]:
+    def end_of(entry: Entry) -> float:
         # A line without an allocation is kept for a bid, until it expires.
-        at = ends.get(line.allocation_id, line.expires_at)
-        if at is not None:
-            held = frozenset(ports.get(line.allocation_id, ()))
-            found[line.node_id].append(Ending(max(at, soon).timestamp(), amount_of(line), held))
-    return found
+        at = ends.get(entry.allocation_id, held.expiries[entry.allocation_id])
+        return math.inf if at is None else max(at, soon).timestamp()
+
+    account = held.account
+    sharing = set(account.lenders).union(*account.lenders.values())
+    for entry in account.of(account.entries.keys() - sharing):
+        if (at := end_of(entry)) < math.inf:
+            yield Ending(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))
+    # In a succession, an end frees only what no other needs.
+    for at, holder in sorted((max(map(end_of, account.entries[one])), one) for one in sharing):
+        if at < math.inf:
+            yield Ending(at, *held.freed_by({holder}))
+            held = held.without({holder})
 
 
-def _ends(nodes: Sequence[Node], now: datetime) -> Iterator[tuple[str, datetime | None]]:
+def _ends(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime | None]]:
     """Yield for each allocation on the nodes when it has ended, None if nobody knows."""
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
     of_whole = f"deployment__demand__{LASTS}"

@@ -11,13 +11,16 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import sees_all
+from deployments.bids.services.predecessors import replaced_by
 from deployments.bids.services.rounds import own_nodes
 from deployments.models import Deployment
 from deployments.queue.rules.backfill import Outlook, Waiting, look
 from deployments.queue.rules.demand import Demand, FreeCapacity, impossible
 from deployments.queue.services.endings import endings
+from deployments.queue.services.holdings import holdings_on
 from deployments.rules.reasons import VOLUME_HERE
 from node.machine.rules.resources import Resources
+from node.machine.rules.succession import Claimant, Holder, Predecessors
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead, free_now
 from node.models import Node
 from node.pages.rules.formats import span
@@ -41,7 +44,8 @@ class Turns:
         open_nodes = [node for node in site if node.pk in nodes]
         self.rows = {row.pk: row for row in rows}
         self.free = nodes
-        ends = endings(open_nodes, now)
+        holdings = holdings_on(open_nodes, now)
+        ends = endings(holdings, now)
         self.of_node = {
             node.pk: Outlook(
                 nodes[node.pk],
@@ -77,7 +81,13 @@ class Turns:
             }
             held = {number for number, node in enumerate(open_nodes) if node.name in refusing}
             waited_s = (now - (row.queued_at or now)).total_seconds()
-            queue.append(Waiting(row.pk, demand, waited_s, frozenset(small | barred), frozenset(held)))
+            claimant = Claimant(Holder(row.owner_id, row.pk), Predecessors(frozenset(replaced_by(row))))
+            less = {
+                number: nodes[node.pk].still_needed(demand, *lent)
+                for number, node in enumerate(open_nodes)
+                if (lent := holdings[node.pk].lent_to(claimant))
+            }
+            queue.append(Waiting(row.pk, demand, waited_s, frozenset(small | barred), frozenset(held), less))
         found = look(list(self.of_node.values()), queue, planned_max=NUMBERS.queue_planned_max)
         self.found = {key: turn for key, (_, turn) in found.items()}
         self.nodes = {key: open_nodes[number] for key, (number, _) in found.items()}
@@ -92,7 +102,17 @@ class Turns:
         """
         if not keys:
             return None
-        fields = ("name", "owner", "team_id", "demand", "queued_at", "reason", "reasons")
+        fields = (
+            "name",
+            "owner",
+            "team_id",
+            "demand",
+            "queued_at",
+            "reason",
+            "reasons",
+            "predecessors",
+            "running_at",
+        )
         first = keys[: NUMBERS.queue_scan_max]
         rows = Deployment.objects.filter(pk__in=first).select_related("owner").only(*fields)
         found = {row.pk: row for row in rows}

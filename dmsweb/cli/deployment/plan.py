@@ -42,18 +42,20 @@ def _drain_line(answer: dict[str, Any]) -> str:
 @verb("plan", help="Show where an ensemble would run if you deployed it now, or every reason why it cannot.")
 @source_options
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
+@click.option("--replace", is_flag=True, help="Count what your deployments of the same name hold as free.")
 def plan(
     session: Session,
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
     strict: bool,
+    replace: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the ensemble cannot be placed now."""
     text, warnings = text_of(
         session, Source(files, profiles, env_files), Luggage(site=session), strict=strict
     )
-    made = session.call("/dms/node/deployment/plan", {"Ensemble": text})
+    made = session.call("/dms/node/deployment/plan", {"Ensemble": text, "Replace": replace})
     tell_placement(session, made.get("warnings", []))
     answer = {"warnings": warnings} | made
     tell_volumes(session, answer.get("volumes", []))

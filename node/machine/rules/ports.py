@@ -160,10 +160,12 @@ def draw(
     allowed: PortRange,
     random: Random,
     names: Sequence[str] = (),
+    inherited: Collection[int] = (),
 ) -> list[int]:
     """Return `count` ports that nobody holds and nothing on the host uses.
 
-    Each of the first ones belongs to one of `names`, the others are drawn at random.
+    Each of the first ones belongs to one of `names`, the others are drawn at random. Among the ports of a name, an
+    `inherited` one comes first: a predecessor had it under that name.
     """
     if count < 1:
         raise Refusal("no_ports", f"cannot allocate {count} ports", hint="ask for one port or more")
@@ -171,7 +173,8 @@ def draw(
     if found >= count:
         rest, chosen = _shuffled(allowed, held, random), list[int]()
         for name in (*names[:count], *[""] * (count - len(names))):
-            known = chain(named(name, allowed) if name else (), rest)
+            own = sorted(named(name, allowed), key=lambda one: one not in inherited) if name else ()
+            known = chain(own, rest)
             port = next((one for one in known if one not in held and one not in chosen and not busy(one)), 0)
             if not port:
                 break

@@ -14,7 +14,9 @@ from node.machine.rules import ledger as rules
 from node.machine.rules.ledger import LedgerItem
 from node.machine.rules.ports import ports_reason, static_reasons
 from node.machine.rules.resources import Resources, add, sum_of
-from node.machine.services.ledger import NOBODY_AHEAD, Ahead, draining_reasons, ledger_and_headroom, offer_of
+from node.machine.rules.succession import ANYBODY, Claimant, with_lent
+from node.machine.services.balance import account_on, balance, measured_on
+from node.machine.services.ledger import NOBODY_AHEAD, Ahead, draining_reasons, offer_of
 from node.machine.services.ports import PortAllocator
 from node.models import Node
 from node.workers.selectors import away_reasons
@@ -48,31 +50,41 @@ class Fitting:
         *,
         ahead: Ahead = NOBODY_AHEAD,
         empty: bool = False,
+        claimant: Claimant = ANYBODY,
     ) -> None:
         """`ahead`: deployments in the queue for which resources are kept. `empty`: assume that nothing runs on
-        the machine, to find what can never fit."""
+        the machine, to find what can never fit. `claimant`: for whom the demands are."""
         self._taken, self._gpus = Resources(), list[Resources]()
         self._static, self._dynamic = set[int](), 0
         row, now = offer_of(node), timezone.now()
         self._onboarded = row is not None
         if row is None:
             return
-        view, headroom = ledger_and_headroom(node, row, usage, now)
+        account, measured = account_on(node, now), measured_on(node, usage)
+        own = balance(node, row, account, measured, claimant)
+        view, headroom, self._apart = own.view, own.headroom, own.apart
         self._closed = () if empty else away_reasons(node.pk, now) + draining_reasons(row.node)
         self._plain = view, rules.UNKNOWN if empty else headroom
         self._ahead = ahead
         self._free = rules.emptied(view) if empty else view, self._plain[1]
-        if ahead.count:
+        if ahead.count and own.apart and not empty:
+            # Only what is free for everybody can be kept for the queue.
+            common = balance(node, row, account, measured)
+            left = rules.set_aside(common.view, common.headroom, _items([ahead.kept]))
+            self._free = with_lent(left, (common.view, common.headroom), self._free)
+        elif ahead.count:
             self._free = rules.set_aside(*self._free, _items([ahead.kept]))
         self._node, self._empty = node, empty
-        self._held = {} if empty else PortAllocator(node).held() | dict.fromkeys(ahead.ports, "queue")
+        self._held = (
+            {} if empty else PortAllocator(node, apart=own.apart).held() | dict.fromkeys(ahead.ports, "queue")
+        )
         self._allocators: dict[tuple[bool, int | None], tuple[PortAllocator, int]] = {}
 
     def _ports(self, own: bool, asker: Identity | None = None) -> tuple[PortAllocator, int]:
         """Return the allocator for people of the own site, or for other sites, and how many ports are free for them."""
         key = own, asker.pk if asker else None
         if key not in self._allocators:
-            allocator = PortAllocator(self._node, own=own, asker=asker)
+            allocator = PortAllocator(self._node, own=own, asker=asker, apart=self._apart)
             self._allocators[key] = allocator, allocator.ranges.drawn.free_count(self._held)
         return self._allocators[key]
 

@@ -2,7 +2,8 @@
 
 Every change of a node's lines first raises `Onboarding.generation` in the same transaction. This UPDATE is the lock:
 it takes the row on PostgreSQL and the write lock on SQLite, so that nobody changes the lines during a decision. Ports
-are reserved in the same transaction: all or none.
+are reserved in the same transaction: all or none. `node.machine.rules.succession` says how a deployment gets the room
+of those that it replaces.
 """
 
 from __future__ import annotations
@@ -18,28 +19,36 @@ from django.db.models import F, Q
 from django.utils import timezone
 
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from node.image.services import images_held
 from node.machine.rules import ledger as rules
 from node.machine.rules.hardware import Usage
 from node.machine.rules.ledger import Granted, Headroom, LedgerItem, LedgerView
 from node.machine.rules.resources import Resources, Shortage
-from node.machine.services.hardware import usage_of
+from node.machine.rules.succession import NO_PREDECESSORS, Account, Claimant, Holder, Predecessors
+from node.machine.services.balance import (
+    Balance,
+    account_of,
+    account_on,
+    balance,
+    has_expired,
+    measured_on,
+    used_by_others,
+    view_from,
+)
 from node.machine.services.kept import kept_bytes
-from node.machine.services.ports import PortAllocator, port_ranges
+from node.machine.services.ports import PortAllocator, port_ranges, ports_pass_on
 from node.machine.signals import freed
 from node.models import Node, Onboarding, PortReservation, Reservation
 from node.pages.live import changed
 from node.selectors import amount_of
-from node.volume.services import volumes_bytes, volumes_settle
+from node.volume.services import volumes_settle
 from node.wake import node_queue, wake
 from node.workers.selectors import away_reasons
 
 __all__ = [
     "Ahead", "Granted", "LedgerItem", "LedgerView", "NOBODY_AHEAD",
-    "allocate", "commit", "expire", "ledger", "lock", "release", "free_now", "ledger_and_headroom",
+    "allocate", "borrowed_from", "commit", "expire", "ledger", "lock", "release", "free_now",
 ]  # fmt: skip
 
 State = Reservation.State
@@ -51,7 +60,10 @@ IMAGES: Final = "workers.tasks.images.look"
 def ledger(node: Node, usage: Mapping[str, Any] | None = None) -> LedgerView:
     """Return the ledger of the node; everything is zero when it is not onboarded."""
     row = Onboarding.objects.filter(node=node).first()
-    return _view(node, row, usage, timezone.now())
+    if row is None:
+        return rules.view_of(Resources(), [], [])
+    view = view_from(node, row, account_on(node, timezone.now()))
+    return replace(view, used_by_others=used_by_others(view, Usage.parse(usage))) if usage else view
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,9 +104,9 @@ def free_now(
     now = timezone.now()
     if row is None or away_reasons(node.pk, now) or draining_reasons(row.node):
         return None
-    view, headroom = ledger_and_headroom(node, row, usage, now)
+    free = balance(node, row, account_on(node, now), measured_on(node, usage))
     held = frozenset(PortAllocator(node).held())
-    return view, headroom, held, port_ranges(node, own=True).drawn.free_count(held)
+    return free.view, free.headroom, held, port_ranges(node, own=True).drawn.free_count(held)
 
 
 def offer_of(node: Node) -> Onboarding | None:
@@ -129,22 +141,24 @@ def commit(
     items: Sequence[LedgerItem],
     expires_at: datetime,
     usage: Mapping[str, Any] | None = None,
+    predecessors: Predecessors = NO_PREDECESSORS,
 ) -> dict[str, Granted]:
     """Commit all `items` until `expires_at`, or commit none and raise Refusal with every reason.
 
-    When sent again with the same allocation ids, return the earlier grants and renew their expiry.
+    When sent again with the same allocation ids, return the earlier grants and renew their expiry. What the owner's
+    `predecessors` hold on the node counts as free; `allocate` then refuses until they have released it.
     """
     duplicates = rules.duplicate_reasons(items)
     if duplicates:
         raise Refusal("bad_request", duplicates[0].message, reasons=duplicates)
-    measured = _usage(node, usage)
+    measured = measured_on(node, usage)
     now = timezone.now()
     with transaction.atomic():
         row = lock(node)
         # The lock keeps other lines from appearing, so one look at them serves all that follows.
         names = [item.allocation_id for item in items]
         lines = list(Reservation.objects.filter(Q(node=node) | Q(allocation_id__in=names)))
-        if any(_has_expired(line, now) for line in lines):
+        if any(has_expired(line, now) for line in lines):
             _drop_expired(Reservation.objects.filter(node=node), now)
         known = not {line.allocation_id for line in lines}.isdisjoint(names)
         granted = _granted_before(node, deployment_id, items, expires_at) if known else {}
@@ -153,22 +167,46 @@ def commit(
             if closed := away_reasons(node.pk, now) + draining_reasons(row.node):
                 raise Shortage(closed)
             here = [line for line in lines if line.node_id == node.pk]
-            view = _view(node, row, usage, now, making_room=True, lines=here)
-            headroom = _headroom(view, measured)
-            if view.kept_containers.disk_bytes:
-                view, headroom = rules.resuming(view, headroom, kept_bytes(node, allocation_id__in=names))
-            granted |= _grant(node, rest, view, headroom, deployment_id, owner, expires_at)
-            if sum(item.resources.disk_bytes for item in rest) > view.free.disk_bytes - view.spare_bytes:
+            claimant = Claimant(Holder(owner.pk, deployment_id), predecessors)
+            account = _account_for(claimant.holder, node, here, now)
+            free = balance(node, row, account, measured, claimant)
+            if free.view.kept_containers.disk_bytes:
+                own_bytes = kept_bytes(node, allocation_id__in=names)
+                free = Balance(*rules.resuming(free.view, free.headroom, own_bytes), free.apart)
+            lenders = sorted(one.deployment_id for one in account.lenders_for(claimant))
+            granted |= _grant(node, rest, free, lenders, deployment_id, owner, expires_at)
+            unused_bytes = free.view.free.disk_bytes - free.view.spare_bytes
+            if sum(item.resources.disk_bytes for item in rest) > unused_bytes:
                 wake(IMAGES, queue=node_queue(node.pk))  # it deletes unused images
         changed(f"node.{node.pk}")
     return granted
 
 
+def _account_for(holder: Holder, node: Node, lines: Sequence[Reservation], now: datetime) -> Account:
+    """Return the account of the node's `lines` for a commit of `holder`, and settle who waits for it."""
+    named = [
+        line.pk
+        for line in lines
+        if line.owner_id == holder.owner_id and holder.deployment_id in line.predecessors
+    ]
+    if not named:
+        return account_of(lines, now)
+    # These locks keep its successors from starting during the decision.
+    successors = list(Reservation.objects.filter(pk__in=named).order_by("pk").select_for_update())
+    account = account_on(node, now)
+    if holder not in account.entries:
+        # It has ended and starts again. Its former room belongs to its successors now.
+        for line in successors:
+            line.predecessors.remove(holder.deployment_id)
+        Reservation.objects.bulk_update(successors, ["predecessors"])
+    return account
+
+
 def _grant(
     node: Node,
     items: Sequence[LedgerItem],
-    view: LedgerView,
-    headroom: Headroom,
+    free: Balance,
+    lenders: list[str],
     deployment_id: str,
     owner: Identity,
     expires_at: datetime,
@@ -176,11 +214,14 @@ def _grant(
     reasons: list[Reason] = []
     shares: dict[str, Resources] = {}
     try:
-        shares = rules.decide(view, items, headroom)
+        shares = rules.decide(free.view, items, free.headroom)
     except Shortage as shortage:
         reasons += shortage.reasons
     ports: dict[str, list[int]] = {item.allocation_id: [] for item in items}
-    allocators = {own: PortAllocator(node, own=own, asker=owner) for own in {item.own for item in items}}
+    allocators = {
+        own: PortAllocator(node, own=own, asker=owner, apart=free.apart)
+        for own in {item.own for item in items}
+    }
     # Static ports of all items first: a dynamic one must not take what another item names.
     for item in items:
         try:
@@ -209,35 +250,67 @@ def _grant(
             disk_bytes=shares[item.allocation_id].disk_bytes,
             gpus=[gpu.document() for gpu in shares[item.allocation_id].gpus],
             expires_at=expires_at,
+            predecessors=lenders,
         )
         for item in items
     )
+    if free.apart:
+        ports_pass_on([node.pk])
     return {name: Granted(shares[name], ports[name]) for name in shares}
 
 
 def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     """Turn a commit into an allocation, which does not expire. Do nothing when it is one already.
 
-    The caller, who knows the node, tells its open pages.
+    Refuse while its room is borrowed. The caller, who knows the node, tells its open pages.
     """
     now = now or timezone.now()
     line = Reservation.objects.filter(allocation_id=allocation_id)
-    if line.filter(state=State.COMMITTED, expires_at__gt=now).update(state=State.ALLOCATED, expires_at=None):
+    started: dict[str, object] = {"state": State.ALLOCATED, "expires_at": None, "predecessors": []}
+    if line.filter(state=State.COMMITTED, expires_at__gt=now, predecessors=[]).update(**started):
         return
-    state = line.values_list("state", flat=True).first()
-    if state == State.ALLOCATED:
-        return
-    why = "its commit has expired" if state else "nothing is committed for it"
-    raise Refusal(
-        "allocation_not_committed",
-        f"allocation not committed: {allocation_id}: {why}",
-        status=409,
-        hint="commit it again",
+    with transaction.atomic():
+        found = line.select_for_update().first()
+        if found is None or has_expired(found, now):
+            why = "its commit has expired" if found else "nothing is committed for it"
+            raise Refusal(
+                "allocation_not_committed",
+                f"allocation not committed: {allocation_id}: {why}",
+                status=409,
+                hint="commit it again",
+            )
+        if lenders := _still_there([found], now):
+            raise Refusal(
+                "room_borrowed",
+                f"{allocation_id} cannot start: {', '.join(key[:8] for key in lenders)} still holds its room",
+                status=409,
+                hint="start it when the deployments that it replaces have ended",
+            )
+        line.update(**started)
+
+
+def borrowed_from(owner_id: int, deployment_id: str) -> list[str]:
+    """Return the ids of the deployments that still hold room which is promised to this one, on any node.
+
+    Nothing of it may start before this is empty. It takes one query, and one more for each node where it borrowed.
+    """
+    lines = Reservation.objects.filter(owner_id=owner_id, deployment_id=deployment_id).exclude(
+        predecessors=[]
     )
+    return _still_there(lines, timezone.now())
+
+
+def _still_there(lines: Iterable[Reservation], now: datetime) -> list[str]:
+    """Return the predecessors of these lines that hold a line on the same node."""
+    found: set[str] = set()
+    for node_id, owner_id, ids in {(line.node_id, line.owner_id, tuple(line.predecessors)) for line in lines}:
+        held = Reservation.objects.filter(node_id=node_id, owner_id=owner_id, deployment_id__in=ids)
+        found.update(held.exclude(expires_at__lte=now).values_list("deployment_id", flat=True))
+    return sorted(found)
 
 
 def release(allocation_ids: Iterable[str]) -> None:
-    """Delete the lines and ports of these allocations, if they have any."""
+    """Delete the lines and ports of these allocations, if they have any. A port with an heir passes to it."""
     ids = list(allocation_ids)
     with transaction.atomic():
         _drop(Reservation.objects.filter(allocation_id__in=ids), ids)
@@ -258,10 +331,6 @@ def lock(node: Node) -> Onboarding:
     return row
 
 
-def _has_expired(line: Reservation, now: datetime) -> bool:
-    return line.state == State.COMMITTED and line.expires_at is not None and line.expires_at <= now
-
-
 def _drop_expired(lines: Any, now: datetime) -> int:
     return _drop(lines.filter(state=State.COMMITTED, expires_at__lte=now))
 
@@ -270,8 +339,8 @@ def _drop(lines: Any, ports_of: Sequence[str] = ()) -> int:
     # Rows are locked in the same order everywhere, so that two transactions never wait for each other.
     found = list(lines.order_by("pk").select_for_update().values_list("pk", "allocation_id", "node_id"))
     names = {*ports_of, *(name for _, name, _ in found)}
-    if names:
-        PortReservation.objects.filter(allocation_id__in=names).delete()
+    if names and PortReservation.objects.filter(allocation_id__in=names).delete()[0]:
+        ports_pass_on({node_id for _, _, node_id in found})
     if found:
         Reservation.objects.filter(pk__in=[pk for pk, _, _ in found]).delete()
         # The data that these allocations wrote to volumes now counts in the ledger by itself.
@@ -309,78 +378,3 @@ def _granted_before(
 def over_set(node: Node, over_bytes: int) -> None:
     """Store how much memory the node's workloads use beyond their reservations."""
     Onboarding.objects.filter(node=node).exclude(over_ram_bytes=over_bytes).update(over_ram_bytes=over_bytes)
-
-
-def _usage(node: Node, usage: Mapping[str, Any] | None) -> Usage | None:
-    if usage is None:
-        usage = usage_of(node)
-    return Usage.parse(usage) if usage else None
-
-
-def ledger_and_headroom(
-    node: Node, row: Onboarding, usage: Mapping[str, Any] | None, now: datetime
-) -> tuple[LedgerView, Headroom]:
-    """Return what the ledger and the machine have free now. The room of unused images counts as free, because the
-    node deletes them when it needs their room."""
-    view = _view(node, row, usage, now, making_room=True)
-    return view, _headroom(view, _usage(node, usage))
-
-
-def _view(
-    node: Node,
-    row: Onboarding | None,
-    usage: Mapping[str, Any] | None,
-    now: datetime,
-    *,
-    making_room: bool = False,
-    lines: Iterable[Reservation] | None = None,
-) -> LedgerView:
-    """Return the node's ledger. `lines` are its reservations, if the caller has read them."""
-    amounts: dict[str, list[Resources]] = {State.COMMITTED: [], State.ALLOCATED: []}
-    for line in Reservation.objects.filter(node=node) if lines is None else lines:
-        # An expired commit counts as free even before the sweep deletes it.
-        if not _has_expired(line, now):
-            amounts[line.state].append(amount_of(line))
-    if row is None:
-        return rules.view_of(Resources(), [], [])
-    busy, unused = images_held(node)
-    spare = unused if making_room else 0
-    view = rules.view_of(
-        amount_of(row, node),
-        amounts[State.COMMITTED],
-        amounts[State.ALLOCATED],
-        volumes_bytes=volumes_bytes(node),
-        images_bytes=busy + unused - spare,
-        kept_bytes=kept_bytes(node),
-    )
-    view = replace(view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes)
-    return replace(view, used_by_others=_used_by_others(view, Usage.parse(usage))) if usage else view
-
-
-def _used_by_others(view: LedgerView, usage: Usage) -> Resources:
-    """Return what other programs use at least: the usage of the machine, less everything that is allocated."""
-    used = usage.used()
-    stored = view.stored_bytes + view.spare_bytes
-    return Resources(
-        max(0, used.cpu_centicores - view.allocated.cpu_centicores),
-        max(0, used.ram_bytes - view.allocated.ram_bytes - view.over_ram_bytes),
-        max(0, used.disk_bytes - view.allocated.disk_bytes - stored),
-    )
-
-
-def _headroom(view: LedgerView, usage: Usage | None) -> Headroom:
-    """Return what the machine has free, less the commits that are not in use yet and the disk space that the site
-    needs itself."""
-    if usage is None:
-        return Headroom()
-    promised_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
-    disk_free = usage.disk_free_bytes + view.spare_bytes
-    return Headroom(
-        ram_bytes=max(0, usage.ram_free_bytes + view.over_ram_bytes - view.committed.ram_bytes),
-        disk_bytes=max(0, disk_free - view.committed.disk_bytes - NUMBERS.home_min_free_bytes),
-        gpu_vram_bytes={
-            use.gpu.identity: max(0, use.vram_free_bytes - promised_vram.get(use.gpu.identity, 0))
-            for use in usage.gpus
-            if use.gpu.vram_bytes
-        },
-    )

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property, reduce
 from operator import or_
 from random import Random, SystemRandom
+from uuid import UUID
 
 from django.db import IntegrityError, transaction
 from django.db.models import Q
@@ -15,7 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from node.machine.rules.ports import LOOPBACK, PortRange, PortRanges, draw, port_at, static_reasons
-from node.models import Node, Peer, PortReservation
+from node.models import Node, Peer, PortReservation, Reservation
 from node.outside import OUTSIDE
 from node.selectors import ports_visible_to
 from node.workers.rules import is_here
@@ -39,11 +40,36 @@ def lowest_port() -> int:
     return min((port_ranges(node, own=True).named.low for node in nodes), default=NUMBERS.port_own_from)
 
 
+def ports_pass_on(node_ids: Collection[UUID]) -> None:
+    """Give each port that has heirs to the allocation that may start first: the one with the fewest predecessors."""
+    for node_id, ports in _with_heirs(node_ids).items():
+        rows = list(PortReservation.objects.filter(node_id=node_id, port__in=ports).order_by("pk"))
+        lines = Reservation.objects.filter(allocation_id__in={row.allocation_id for row in rows})
+        place = {name: len(ids) for name, ids in lines.values_list("allocation_id", "predecessors")}
+        first: dict[int, PortReservation] = {}
+        for row in sorted(rows, key=lambda row: place.get(row.allocation_id, 0)):
+            first.setdefault(row.port, row)
+        if due := {row.port: row.pk for row in first.values() if row.heir}:
+            PortReservation.objects.filter(node_id=node_id, port__in=due, heir=False).update(heir=True)
+            PortReservation.objects.filter(pk__in=due.values()).update(heir=False)
+
+
+def _with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
+    found: dict[UUID, set[int]] = {}
+    for node_id, port in PortReservation.objects.filter(node__in=node_ids, heir=True).values_list(
+        "node", "port"
+    ):
+        found.setdefault(node_id, set()).add(port)
+    return found
+
+
 class PortAllocator:
     """Reserves ports of `node` for allocations: of its own site's people (`own`), or of other sites.
 
     The database's unique constraint decides: when two transactions draw the same port, one is refused and reserves
     none. `asker` is who reads the refusals: they name what holds a port only as far as this person may see it.
+    `apart`: allocations that never run beside those of this allocator. Their ports count as free, and are reserved as
+    an heir; `ports_pass_on` then settles who holds them.
     """
 
     def __init__(
@@ -54,11 +80,12 @@ class PortAllocator:
         random: Random | None = None,
         own: bool = False,
         asker: Identity | None = None,
+        apart: frozenset[str] = frozenset(),
     ) -> None:
         self.node = node
         self.ranges = PortRanges(allowed, allowed) if allowed else port_ranges(node, own=own)
         self.random = random or SystemRandom()
-        self._own, self._asker = own, asker
+        self._own, self._asker, self._apart = own, asker, apart
 
     def allocate_ports(self, allocation_id: str, ports: Sequence[int]) -> None:
         """Reserve all of `ports` for the allocation, or reserve none and raise Refusal with every reason."""
@@ -92,6 +119,7 @@ class PortAllocator:
             allowed=self.ranges.drawn,
             random=self.random,
             names=names,
+            inherited=self._inherited,
         )
         self._hold(allocation_id, ports)
         return ports
@@ -121,13 +149,23 @@ class PortAllocator:
         return self._held()
 
     def _held(self) -> dict[int, str]:
-        return dict(PortReservation.objects.filter(node=self.node).values_list("port", "allocation_id"))
+        rows = PortReservation.objects.filter(node=self.node).order_by("-heir")
+        return {
+            port: name for port, name in rows.values_list("port", "allocation_id") if name not in self._apart
+        }
+
+    @cached_property
+    def _inherited(self) -> frozenset[int]:
+        rows = PortReservation.objects.filter(node=self.node, allocation_id__in=self._apart)
+        return frozenset(rows.values_list("port", flat=True))
 
     def busy(self, port: int) -> bool:
         """Say whether a site on this machine needs the port, or another program listens on it. For another machine this
         process cannot know it; there the start of the allocation shows it."""
-        return is_here(self.node.pk) and (
-            port in self._sites or (OUTSIDE.probe is not None and OUTSIDE.probe.port_busy(port))
+        return (
+            is_here(self.node.pk)
+            and port not in self._inherited
+            and (port in self._sites or (OUTSIDE.probe is not None and OUTSIDE.probe.port_busy(port)))
         )
 
     @cached_property
@@ -147,7 +185,7 @@ class PortAllocator:
         asker = self._asker
         if asker is None:
             return ""
-        row = PortReservation.objects.filter(node=self.node, port=port).first()
+        row = PortReservation.objects.filter(node=self.node, port=port).order_by("heir").first()
         if row is not None:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
@@ -160,7 +198,12 @@ class PortAllocator:
         return OUTSIDE.port_holder(port, sees_all(asker)) if OUTSIDE.port_holder is not None else ""
 
     def _hold(self, allocation_id: str, ports: Sequence[int]) -> None:
-        rows = [PortReservation(node=self.node, port=port, allocation_id=allocation_id) for port in ports]
+        rows = [
+            PortReservation(
+                node=self.node, port=port, allocation_id=allocation_id, heir=port in self._inherited
+            )
+            for port in ports
+        ]
         try:
             with transaction.atomic():
                 PortReservation.objects.bulk_create(rows)

@@ -20,7 +20,7 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.rules.sampling import Wave, begin
 from deployments.bids.services import rounds
 from deployments.bids.services import sampling as waves
-from deployments.models import Bid, BidRequest
+from deployments.models import Allocation, Bid, BidRequest
 from node.actors import actor
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
@@ -167,6 +167,33 @@ def test_where_nobody_can_bid_some_are_asked_why_and_the_rest_of_the_window_is_n
     bids_ask(request_row, peers, asks)
     assert rounds.time_left_s(request_row) > 60
     assert Bid.objects.filter(verdict=Bid.Verdict.REFUSED).count() >= NUMBERS.bid_unicast_max
+
+
+@pytest.mark.django_db(transaction=True)
+def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
+    request_row: BidRequest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = Network(request_row, monkeypatch)
+    peers = [site() for _ in range(NUMBERS.bid_unicast_max + 6)]
+    lender, successor = peers[0], request_row.deployment
+    lender.version = "0.3.0"
+    for peer in peers[: NUMBERS.bids_wanted]:
+        bid(request_row, peer)
+    old = world.submit(successor.orchestrator, successor.owner, world.ensemble({"one": world.allocation()}))
+    Allocation.objects.create(
+        id="old", deployment=old, owner=old.owner, node=Node.known.get(site=lender.did), spec={}
+    )
+    successor.predecessors = [old.pk]
+    asked = []
+
+    def asks(request: BidRequest, peer: Peer) -> None:
+        asked.append((peer, len(network.waves), "Predecessors" in rounds.share_of_request(request, peer)))
+        close_old_connections()
+
+    monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
+    bids_ask(request_row, peers, asks)
+    assert asked == [(lender, 0, True)]
+    assert network.waves
 
 
 @pytest.mark.django_db

@@ -1,0 +1,94 @@
+"""The predecessors of a deployment as the ledger needs them, and as bid requests name them to other sites."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from django.db.models import OuterRef, Subquery
+
+from capabilities.models import Identity
+from deployments.bids.rules.request import PREDECESSORS_MAX
+from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
+from deployments.rules import states
+from node.machine.rules.resources import Gpu, Resources
+from node.machine.rules.succession import Claimant, Holder, Predecessors
+from node.models import Peer
+from node.volume.people import person_key
+
+# The first release whose bid request has the members `Predecessors` and `Person`.
+PREDECESSORS_SINCE: Final = "0.3.0"
+
+
+def replaced_by(deployment: Deployment) -> list[str]:
+    """Return the predecessors that a deployment has yet to replace. Once it runs, they are deployments like others."""
+    return list(deployment.predecessors) if deployment.running_at is None else []
+
+
+def claimant_of(deployment: Deployment) -> Claimant:
+    """Return a deployment as one that seeks room."""
+    return claimant_for(deployment.owner_id, deployment.pk, replaced_by(deployment))
+
+
+def claimant_for(owner_id: int, deployment_id: str, predecessors: Collection[str]) -> Claimant:
+    """Return the claimant with these predecessors, and with the newest samples of what they use."""
+    if not predecessors:
+        return Claimant(Holder(owner_id, deployment_id))
+    newest = AllocationSample.objects.filter(allocation=OuterRef("pk"), attempt=OuterRef("attempt")).order_by(
+        "-at"
+    )
+    running = Allocation.objects.filter(deployment__in=predecessors, status=Allocation.Status.RUNNING)
+    samples = AllocationSample.objects.filter(pk__in=running.values(newest=Subquery(newest.values("pk")[:1])))
+    in_use = {
+        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), told)))
+        for key, ram_bytes, told, granted in samples.values_list(
+            "allocation_id", "ram_used_bytes", "gpus", "allocation__spec__granted__gpus"
+        )
+    }
+    return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use))
+
+
+def _vram_in_use(granted: Sequence[Mapping[str, Any]], told: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:
+    """Yield each granted GPU with the VRAM in use; with all that is granted where the driver does not tell."""
+    used = {one.get("index"): one.get("vram_used_bytes") for one in told}
+    for gpu in map(Gpu.parse, granted):
+        yield gpu if (size := used.get(gpu.index)) is None else replace(gpu, vram_bytes=size)
+
+
+def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) -> dict[str, Any]:
+    """Return the members of a bid request that name the predecessors on one site; empty if it has or knows none."""
+    if not predecessors or not peer.reaches(PREDECESSORS_SINCE):
+        return {}
+    rows = Allocation.objects.filter(deployment__in=predecessors, owner=owner, node__site=peer.did)
+    there = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("deployment_id", flat=True)
+    ids = sorted(set(there))[:PREDECESSORS_MAX]
+    return {"Predecessors": ids, "Person": person_key(owner.did, peer.did)} if ids else {}
+
+
+def predecessors_told(request: BidRequest, peer: Peer) -> dict[str, Any]:
+    """Return `predecessors_at` for a bid request of this site. Gossip never has these members."""
+    deployment = request.deployment
+    if deployment is None or not (predecessors := replaced_by(deployment)):
+        return {}
+    return predecessors_at(deployment.owner, predecessors, peer)
+
+
+def sites_told(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
+    """Return the DIDs of those among `peers` for which a bid request of this site names predecessors."""
+    named = replaced_by(request.deployment) if request.deployment else []
+    sites = set(Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True))
+    return {peer.did for peer in peers if peer.did in sites and predecessors_told(request, peer)}
+
+
+def verified_predecessors(request: BidRequest, person: str) -> list[str]:
+    """Return the predecessors in a received request that are unfinished jobs of the same site and of this person.
+
+    A job without a person was committed by a release that names none, and counts for everybody of its site.
+    """
+    named = request.request.get("Predecessors")
+    if not named or not request.site:
+        return []
+    jobs = Deployment.objects.filter(pk__in=named, site=request.site, person__in={person, ""})
+    found = jobs.filter(status__in=states.UNFINISHED).exclude(pk=request.ensemble_id)
+    return sorted(found.values_list("pk", flat=True))

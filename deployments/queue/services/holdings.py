@@ -1,0 +1,56 @@
+"""The holders of the nodes' resources and ports, read once for the whole queue."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from uuid import UUID
+
+from node.machine.rules.resources import Resources
+from node.machine.rules.succession import Account, Claimant, Holder, excess
+from node.machine.services.balance import account_of
+from node.models import Node, PortReservation, Reservation
+
+
+@dataclass(frozen=True, slots=True)
+class Holdings:
+    """The lines of one node. `ports` and `expiries` are by allocation."""
+
+    account: Account
+    ports: Mapping[str, set[int]]
+    expiries: Mapping[str, datetime | None]
+
+    def without(self, holders: Collection[Holder]) -> Holdings:
+        """Return the holdings once these deployments have ended."""
+        return replace(self, account=self.account.without(holders))
+
+    def freed_by(self, holders: Collection[Holder]) -> tuple[Resources, frozenset[int]]:
+        """Return the amount and the ports that become free when these deployments end: not what others inherit."""
+        rest = self.without(holders)
+        return excess(self.account.held(), rest.account.held()), self.taken() - rest.taken()
+
+    def lent_to(self, claimant: Claimant) -> tuple[Resources, frozenset[int]] | None:
+        """Return the amount and the ports that are free only for the claimant; None if there are none."""
+        apart = self.account.apart_from(claimant)
+        return self.freed_by(apart) if apart else None
+
+    def taken(self) -> frozenset[int]:
+        """Return the ports that have a holder or an heir."""
+        entries = self.account.of(self.account.entries)
+        return frozenset(port for entry in entries for port in self.ports.get(entry.allocation_id, ()))
+
+
+def holdings_on(nodes: Sequence[Node], now: datetime) -> dict[UUID, Holdings]:
+    """Return the holdings of each node, with two queries."""
+    ports: dict[str, set[int]] = {}
+    for name, port in PortReservation.objects.filter(node__in=nodes).values_list("allocation_id", "port"):
+        ports.setdefault(name, set()).add(port)
+    lines = list(Reservation.objects.filter(node__in=nodes))
+    expiries = {line.allocation_id: line.expires_at for line in lines}
+    return {
+        node.pk: Holdings(
+            account_of((line for line in lines if line.node_id == node.pk), now), ports, expiries
+        )
+        for node in nodes
+    }

@@ -1,0 +1,125 @@
+"""The sums of a node's ledger, and what ledger and machine have free for one deployment. Nothing is written here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Any
+
+from capabilities.rules.numbers import NUMBERS
+from node.image.services import images_held
+from node.machine.rules.hardware import Usage
+from node.machine.rules.ledger import Headroom, LedgerView, view_of
+from node.machine.rules.resources import Resources
+from node.machine.rules.succession import ANYBODY, Account, Claimant, Entry, Holder, after_end, excess
+from node.machine.services.hardware import usage_of
+from node.machine.services.kept import kept_bytes
+from node.models import Node, Onboarding, Reservation
+from node.selectors import amount_of
+from node.volume.services import charges_on, volumes_bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Balance:
+    """The free room of a node for one deployment. `apart`: the allocations that never run beside it, whose room
+    and ports count as free."""
+
+    view: LedgerView
+    headroom: Headroom
+    apart: frozenset[str] = frozenset()
+
+
+def has_expired(line: Reservation, now: datetime) -> bool:
+    """Say whether a line is a commit whose time is over."""
+    return (
+        line.state == Reservation.State.COMMITTED and line.expires_at is not None and line.expires_at <= now
+    )
+
+
+def account_of(lines: Iterable[Reservation], now: datetime) -> Account:
+    """Return the account of one node's lines. An expired commit counts as free even before the sweep deletes it."""
+    return Account(
+        Entry(
+            line.allocation_id,
+            Holder(line.owner_id, line.deployment_id),
+            amount_of(line),
+            line.state == Reservation.State.ALLOCATED,
+            tuple(line.predecessors),
+        )
+        for line in lines
+        if not has_expired(line, now)
+    )
+
+
+def account_on(node: Node, now: datetime) -> Account:
+    """Return the account of the node."""
+    return account_of(Reservation.objects.filter(node=node), now)
+
+
+def measured_on(node: Node, usage: Mapping[str, Any] | None) -> Usage | None:
+    """Return the given usage of the machine, or else its last known one."""
+    if usage is None:
+        usage = usage_of(node)
+    return Usage.parse(usage) if usage else None
+
+
+def balance(
+    node: Node, row: Onboarding, account: Account, usage: Usage | None, claimant: Claimant = ANYBODY
+) -> Balance:
+    """Return what is free for the claimant. The room of unused images counts as free, because the node deletes them
+    when it needs their room."""
+    apart, lent = account.apart_from(claimant), account.of(account.lenders_for(claimant))
+    # The data that the lenders wrote to volumes is part of their lines now, and stays when these end.
+    charges = charges_on(node) if lent else {}
+    stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
+    view = view_from(node, row, account.without(apart), making_room=True, more_volumes_bytes=stays)
+    headroom = after_end(_headroom(view, usage), lent, claimant.predecessors.in_use)
+    return Balance(view, headroom, frozenset(entry.allocation_id for entry in account.of(apart)))
+
+
+def view_from(
+    node: Node, row: Onboarding, account: Account, *, making_room: bool = False, more_volumes_bytes: int = 0
+) -> LedgerView:
+    """Return the node's ledger. Of a successor, only what exceeds the room of its lenders counts as committed."""
+    busy, unused = images_held(node)
+    spare = unused if making_room else 0
+    allocated = account.allocated()
+    view = view_of(
+        amount_of(row, node),
+        [excess(account.held(), allocated)],
+        [allocated],
+        volumes_bytes=volumes_bytes(node) + more_volumes_bytes,
+        images_bytes=busy + unused - spare,
+        kept_bytes=kept_bytes(node),
+    )
+    return replace(view, spare_bytes=spare, over_ram_bytes=row.over_ram_bytes)
+
+
+def used_by_others(view: LedgerView, usage: Usage) -> Resources:
+    """Return what other programs use at least: the usage of the machine, less everything that is allocated."""
+    used = usage.used()
+    stored = view.stored_bytes + view.spare_bytes
+    return Resources(
+        max(0, used.cpu_centicores - view.allocated.cpu_centicores),
+        max(0, used.ram_bytes - view.allocated.ram_bytes - view.over_ram_bytes),
+        max(0, used.disk_bytes - view.allocated.disk_bytes - stored),
+    )
+
+
+def _headroom(view: LedgerView, usage: Usage | None) -> Headroom:
+    """Return what the machine has free, less the commits that are not in use yet and the disk space that the site
+    needs itself."""
+    if usage is None:
+        return Headroom()
+    promised_vram = {gpu.identity: gpu.vram_bytes for gpu in view.committed.gpus}
+    disk_free = usage.disk_free_bytes + view.spare_bytes
+    return Headroom(
+        ram_bytes=max(0, usage.ram_free_bytes + view.over_ram_bytes - view.committed.ram_bytes),
+        disk_bytes=max(0, disk_free - view.committed.disk_bytes - NUMBERS.home_min_free_bytes),
+        gpu_vram_bytes={
+            use.gpu.identity: max(0, use.vram_free_bytes - promised_vram.get(use.gpu.identity, 0))
+            for use in usage.gpus
+            if use.gpu.vram_bytes
+        },
+    )

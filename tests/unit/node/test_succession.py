@@ -1,0 +1,265 @@
+"""A successor is promised the room and the ports of its predecessors while these still hold them."""
+
+from collections.abc import Iterator
+from datetime import timedelta
+from itertools import combinations
+from random import Random
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from node.machine.rules.hardware import GpuUse
+from node.machine.rules.resources import Gpu, Resources, add, subtract, sum_of
+from node.machine.rules.succession import WAITING_MAX, Claimant, Holder, Predecessors
+from node.machine.services import ledger
+from node.machine.services.capacity import Fitting
+from node.machine.services.ledger import Ahead, Granted, LedgerItem
+from node.models import Node, PortReservation, Reservation, Volume
+from node.outside import OUTSIDE
+from node.selectors import amount_of
+from tests.support.examples import examples
+from tests.unit.node.machines import CARD, GIB, StillProbe, make_node, usage
+
+pytestmark = pytest.mark.django_db
+
+ALL = Resources(200, 8 * GIB, 50 * GIB, (Gpu(),))
+SMALL = Resources(10, GIB, GIB)
+
+
+@pytest.fixture(autouse=True)
+def probe(monkeypatch: pytest.MonkeyPatch) -> StillProbe:
+    still = StillProbe()
+    monkeypatch.setattr(OUTSIDE, "probe", still)
+    return still
+
+
+@pytest.fixture
+def node() -> Node:
+    return make_node()
+
+
+def commit(node: Node, name: str, amount: Resources, after: str = "", **more: Any) -> Granted:
+    """Commit the allocation `name`, which is `DEPLOYMENT` or `DEPLOYMENT.ALLOCATION`, after these deployments."""
+    return ledger.commit(
+        node,
+        deployment_id=name.partition(".")[0],
+        owner=more.pop("owner", node.identity),
+        expires_at=timezone.now() + timedelta(seconds=more.pop("lasts_s", 300)),
+        predecessors=Predecessors(frozenset(after.split()), more.pop("in_use", {})),
+        items=[LedgerItem(name, amount, **more)],
+    )[name]
+
+
+def run(node: Node, name: str, amount: Resources, **more: Any) -> Granted:
+    granted = commit(node, name, amount, **more)
+    ledger.allocate(name)
+    return granted
+
+
+def holders() -> dict[int, str]:
+    return dict(PortReservation.objects.filter(heir=False).values_list("port", "allocation_id"))
+
+
+def test_a_successor_gets_a_full_node_and_nobody_slips_in_between(node: Node, probe: StillProbe) -> None:
+    old = run(node, "old", ALL, static_ports=(20_000,))
+    probe.busy = frozenset({20_000})
+    assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
+    assert commit(node, "new", ALL, "old", static_ports=(20_000,)) == old
+    assert holders() == {20_000: "old"}
+    ledger.release(["old"])
+    probe.busy = frozenset()
+    assert holders() == {20_000: "new"}
+    with pytest.raises(Refusal) as caught:
+        commit(node, "other", SMALL, static_ports=(20_000,))
+    assert [reason.check for reason in caught.value.reasons] == ["cpu", "ram", "disk", "ports"]
+
+
+def test_the_ledger_counts_the_larger_of_both_for_each_resource(node: Node) -> None:
+    run(node, "old", Resources(150, 2 * GIB, GIB, (Gpu(vram_bytes=12 * GIB),)))
+    commit(node, "new", Resources(100, 7 * GIB, GIB, (Gpu(vram_bytes=16 * GIB),)), "old")
+    view = ledger.ledger(node)
+    figures = [
+        (part.cpu_centicores, part.ram_bytes // GIB, part.gpus[0].vram_bytes // GIB)
+        for part in (view.allocated, view.committed, view.free)
+    ]
+    assert figures == [(150, 2, 12), (0, 5, 4), (50, 1, 4)]
+
+
+def test_a_successor_cannot_start_before_its_room_is_released(node: Node) -> None:
+    run(node, "old.a", SMALL)
+    run(node, "old.b", SMALL)
+    commit(node, "new", ALL, "old absent")
+    ledger.release(["old.a"])
+    assert ledger.borrowed_from(node.identity.pk, "new") == ["old"]
+    with pytest.raises(Refusal, match="old still holds its room"):
+        ledger.allocate("new")
+    ledger.release(["old.b"])
+    assert ledger.borrowed_from(node.identity.pk, "new") == []
+    ledger.allocate("new")
+
+
+@pytest.mark.parametrize("expires", [False, True])
+def test_the_predecessor_keeps_everything_if_its_successor_ends_first(node: Node, expires: bool) -> None:
+    run(node, "old", SMALL, static_ports=(20_000,))
+    before = ledger.ledger(node)
+    commit(node, "new", ALL, "old", static_ports=(20_000, 20_001))
+    if expires:
+        ledger.expire(timezone.now() + timedelta(hours=1))
+    else:
+        ledger.release(["new"])
+    assert ledger.ledger(node) == before
+    assert holders() == {20_000: "old"}
+
+
+def test_a_successor_draws_the_port_of_its_predecessor_even_if_that_was_a_second_choice(node: Node) -> None:
+    drawn = {"dynamic_ports": 1, "port_names": ("web",)}
+    first = commit(node, "squatter", SMALL, **drawn).ports
+    ports = run(node, "old", SMALL, **drawn).ports
+    ledger.release(["squatter"])
+    assert commit(node, "new", SMALL, "old", **drawn).ports == ports != first
+
+
+def test_a_second_successor_waits_for_the_first_in_the_same_room(node: Node) -> None:
+    run(node, "old", ALL, static_ports=(20_000,))
+    commit(node, "first", ALL, "old", static_ports=(20_000,))
+    commit(node, "second", ALL, "old", static_ports=(20_000,))
+    ledger.release(["old"])
+    assert (holders(), ledger.borrowed_from(node.identity.pk, "second")) == ({20_000: "first"}, ["first"])
+    ledger.release(["first"])
+    ledger.allocate("second")
+    assert holders() == {20_000: "second"}
+
+
+def test_only_so_many_successors_wait_in_one_room(node: Node) -> None:
+    run(node, "old", ALL)
+    for number in range(WAITING_MAX):
+        commit(node, f"new{number}", ALL, "old")
+    with pytest.raises(Refusal, match="cpu"):
+        commit(node, "more", ALL, "old")
+
+
+def test_nobody_waits_for_a_running_deployment_that_they_do_not_replace(node: Node) -> None:
+    run(node, "old", SMALL)
+    commit(node, "first", SMALL, "old")
+    commit(node, "second", SMALL, "first")
+    assert ledger.borrowed_from(node.identity.pk, "second") == []
+    assert ledger.ledger(node).free.cpu_centicores == 180
+
+
+def test_the_room_of_another_owner_is_not_lent(node: Node) -> None:
+    run(node, "old", ALL)
+    stranger = Identity.objects.create(did="did:key:zstranger", kind=Identity.Kind.PEER)
+    with pytest.raises(Refusal, match="cpu"):
+        commit(node, "new", SMALL, "old", owner=stranger)
+
+
+def test_a_predecessor_may_start_a_part_again_until_it_has_ended(node: Node) -> None:
+    run(node, "old.a", SMALL)
+    run(node, "old.b", SMALL, static_ports=(20_000,))
+    commit(node, "new", ALL, "old", static_ports=(20_000,))
+    ledger.release(["old.b"])
+    run(node, "old.b", SMALL, static_ports=(20_000,))
+    assert holders() == {20_000: "old.b"}
+    ledger.release(["old.a", "old.b"])
+    with pytest.raises(Refusal, match="cpu"):
+        commit(node, "old.a", SMALL)
+
+
+def test_a_predecessor_that_starts_again_after_its_end_runs_beside_its_successor(node: Node) -> None:
+    run(node, "old", SMALL)
+    commit(node, "new", SMALL, "old")
+    ledger.release(["old"])
+    run(node, "old", SMALL)
+    assert ledger.ledger(node).free.cpu_centicores == 180
+    ledger.allocate("new")
+
+
+def test_the_machine_frees_what_the_predecessor_really_uses(node: Node, probe: StillProbe) -> None:
+    amount = Resources(10, 6 * GIB, GIB, (Gpu(vram_bytes=16 * GIB),))
+    card = run(node, "old", amount).resources.gpus
+    probe.now = usage(ram_used_bytes=15 * GIB, gpus=(GpuUse(CARD, vram_used_bytes=38 * GIB),))
+    with pytest.raises(Refusal) as caught:
+        commit(node, "new", amount, "old", in_use={"old": Resources(ram_bytes=GIB)})
+    assert [reason.check for reason in caught.value.reasons] == ["machine.ram", "gpus"]
+    commit(node, "new", amount, "old", in_use={"old": Resources(ram_bytes=5 * GIB, gpus=card)})
+
+
+def test_what_the_predecessor_wrote_to_volumes_is_not_lent(node: Node) -> None:
+    run(node, "old", ALL)
+    Volume.objects.create(node=node, name="data", used_bytes=GIB, charges={"old": GIB})
+    with pytest.raises(Refusal, match="50 GiB needed, 49 GiB available"):
+        commit(node, "new", ALL, "old")
+
+
+def test_what_is_kept_for_the_queue_is_never_the_room_of_a_predecessor(node: Node) -> None:
+    half = Resources(100, 4 * GIB, GIB)
+    run(node, "old", half)
+    claimant = Claimant(Holder(node.identity.pk, "new"), Predecessors(frozenset({"old"})))
+    fitting = Fitting(node, ahead=Ahead(1, Resources(200, 8 * GIB), whom="a large one"), claimant=claimant)
+    assert not fitting.lacks([half])
+    assert "kept for a large one" in fitting.lacks([add(half, SMALL)])[0].message
+
+
+def may_run_at_once(node: Node) -> Iterator[list[Reservation]]:
+    """Yield the lines of each set of deployments in which the ledger makes none wait for another."""
+    lines = list(Reservation.objects.all())
+    waits = {
+        key: set(ledger.borrowed_from(node.identity.pk, key)) for key in {one.deployment_id for one in lines}
+    }
+    for size in range(1, len(waits) + 1):
+        for keys in combinations(waits, size):
+            if not any(waits[key] & set(keys) for key in keys):
+                yield [line for line in lines if line.deployment_id in keys]
+
+
+def act(node: Node, random: Random) -> None:
+    """Commit, start or release one allocation. A commit succeeds exactly if a bid for it would."""
+    key = random.choice("abcde")
+    name = f"{key}.{random.randint(1, 2)}"
+    if Reservation.objects.filter(allocation_id=name).exists():
+        if random.random() < 0.6:
+            ledger.release([name])
+        elif not ledger.borrowed_from(node.identity.pk, key):
+            ledger.allocate(name)
+        else:
+            with pytest.raises(Refusal, match="still holds"):
+                ledger.allocate(name)
+        return
+    gpus = random.choice([(), (), (Gpu(),), (Gpu(vram_bytes=random.randint(1, 14) * GIB),)])
+    amount = Resources(random.randint(1, 120), random.randint(1, 5) * GIB, random.randint(1, 30) * GIB, gpus)
+    ports = tuple(random.sample(range(20_000, 20_003), random.randint(0, 2)))
+    after = random.sample("abcde", random.randint(0, 4))
+    claimant = Claimant(Holder(node.identity.pk, key), Predecessors(frozenset(after)))
+    if Fitting(node, claimant=claimant).lacks([amount], ports):
+        with pytest.raises(Refusal):
+            commit(node, name, amount, " ".join(after), static_ports=ports)
+    else:
+        commit(node, name, amount, " ".join(after), static_ports=ports)
+
+
+@pytest.mark.parametrize("seed", range(max(3, examples(20) // 4)))
+def test_whatever_may_run_at_once_fits_and_no_port_has_two_holders(node: Node, seed: int) -> None:
+    random, shared = Random(seed), False
+    for _ in range(120):
+        act(node, random)
+        view = ledger.ledger(node)
+        promised = add(view.allocated, view.committed)
+        assert add(promised, view.free) == view.onboarded
+        rows = list(PortReservation.objects.all())
+        most = 0
+        for lines in may_run_at_once(node):
+            together = sum_of([amount_of(line) for line in lines])
+            subtract(promised, together)  # raises if anything is missing
+            most = max(most, together.cpu_centicores)
+            names = {line.allocation_id for line in lines}
+            ports = [row.port for row in rows if row.allocation_id in names]
+            assert len(ports) == len(set(ports))
+        assert promised.cpu_centicores == most
+        assert sorted(row.port for row in rows if not row.heir) == sorted({row.port for row in rows})
+        running = Reservation.objects.filter(state="allocated").values("allocation_id")
+        assert not PortReservation.objects.filter(heir=True, allocation_id__in=running).exists()
+        shared |= any(row.heir for row in rows)
+    assert shared
