@@ -22,12 +22,12 @@ from node.machine.rules.resources import Resources
 
 MACHINES = 12
 CORES = 16
-SHARES = (1.0, 1.0, 1.0, 2.0, 2.0, 3.0)
+WEIGHTS = (1.0, 1.0, 1.0, 2.0, 2.0, 3.0)
 PEOPLE_OF_A_TEAM = 5
 MONTH_S = 30 * 86_400.0
 # What happens within so many seconds is decided together.
 STEP_S = 600.0
-SHARE_BAR, BUSY_BAR, WAIT_BAR_S = 0.10, 0.85, 7 * 86_400.0
+OFF_BAR, BUSY_BAR, WAIT_BAR_S = 0.10, 0.85, 7 * 86_400.0
 OFFER = Resources(CORES * 100, 64 << 30, 1 << 40)
 WHOLE = MACHINES * CORES * 100
 GIB = 1 << 30
@@ -53,7 +53,7 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What came of the month. `off`: by which part the use of each team differs from its share; `busy`: the part of the
+    """What came of the month. `off`: how far each team's use is from its entitlement; `busy`: the part of the
     cores that worked while somebody waited; `longest_wait_s`: the longest time in which somebody with jobs in the queue
     had no start."""
 
@@ -74,11 +74,11 @@ class Lab:
         self.queue: list[Job] = []
         self.running: list[dict[str, tuple[Job, float]]] = [{} for _ in range(MACHINES)]
         self.ends: list[tuple[float, int, str]] = []
-        self.arrivals = [(self.chance.uniform(0, 86_400), person) for person in range(len(SHARES) * 5)]
+        self.arrivals = [(self.chance.uniform(0, 86_400), person) for person in range(len(WEIGHTS) * 5)]
         heapq.heapify(self.arrivals)
         self.left_of_burst: Counter[int] = Counter()
-        self.used = dict.fromkeys(range(len(SHARES)), 0.0)  # hours of the whole site, faded
-        self.total = dict.fromkeys(range(len(SHARES)), 0.0)
+        self.used = dict.fromkeys(range(len(WEIGHTS)), 0.0)  # hours of the whole site, faded
+        self.total = dict.fromkeys(range(len(WEIGHTS)), 0.0)
         # The time since which each person with jobs in the queue has had no start.
         self.patient: dict[int, float] = {}
         self.longest_s = 0.0
@@ -88,7 +88,7 @@ class Lab:
     def burst(self, person: int) -> None:
         """Send the jobs of one person: mostly alike, as in a search for parameters."""
         chance = self.chance
-        weight = SHARES[person // PEOPLE_OF_A_TEAM]
+        weight = WEIGHTS[person // PEOPLE_OF_A_TEAM]
         count = max(1, round(chance.lognormvariate(1.5, 0.7) * weight))
         cores = chance.choice((1, 2, 4, 4, 8, 16))
         typical_s = min(2 * 86_400.0, chance.lognormvariate(9.9, 0.7))
@@ -105,7 +105,7 @@ class Lab:
         """Start what the rules of the queue let start."""
         outlooks = [self._outlook(number) for number in range(MACHINES)]
         jobs = {job.key: job for job in self.queue}
-        held: dict[int, Counter[int]] = {team: Counter() for team in range(len(SHARES))}
+        held: dict[int, Counter[int]] = {team: Counter() for team in range(len(WEIGHTS))}
         for running in self.running:
             for job, _ in running.values():
                 held[job.team][job.person] += job.needs.cpu_centicores
@@ -114,8 +114,8 @@ class Lab:
             for team, people in held.items()
         }
         groups = {
-            team: Group(str(team), self.used[team] + sum(parts[team].values()), share)
-            for team, share in enumerate(SHARES)
+            team: Group(str(team), self.used[team] + sum(parts[team].values()), weight)
+            for team, weight in enumerate(WEIGHTS)
         }
         asking = [
             Asking(job.key, job.team, job.person, job.needs.cpu_centicores / WHOLE, job.most_s)
@@ -171,9 +171,9 @@ class Lab:
                 self.decide()
             if not self.arrivals:
                 heapq.heappush(self.arrivals, (self.length_s * 2, 0))
-        all_used, all_shares = sum(self.total.values()), sum(SHARES)
+        all_used, all_weights = sum(self.total.values()), sum(WEIGHTS)
         off = tuple(
-            self.total[team] / all_used / (share / all_shares) - 1 for team, share in enumerate(SHARES)
+            self.total[team] / all_used / (weight / all_weights) - 1 for team, weight in enumerate(WEIGHTS)
         )
         for person in {job.person for job in self.queue}:
             self._had_a_start(person)
@@ -193,12 +193,12 @@ class Lab:
 
 
 def run() -> list[Result]:
-    """Simulate the month, and compare shares, use and waits with their bars."""
+    """Simulate the month, and compare weights, use and waits with their bars."""
     found = Lab(int(os.environ.get("DMS_BENCH_SEED", "1"))).run()
     print(f"lab: {found}", file=sys.stderr)
     worst = max(abs(part) for part in found.off)
     return [
-        Result("lab-shares", worst, 0.0, "of a share", SHARE_BAR, worst <= SHARE_BAR),
+        Result("lab-shares", worst, 0.0, "of an entitlement", OFF_BAR, worst <= OFF_BAR),
         Result(
             "lab-busy", found.busy, 1.0, "of the cores while work waits", BUSY_BAR, found.busy >= BUSY_BAR
         ),

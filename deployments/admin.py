@@ -41,7 +41,7 @@ from deployments.models import (
     WebAddress,
 )
 from deployments.pages.detail import deployment_page
-from deployments.queue.views import SHARE as SET_SHARE
+from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
 from deployments.quota.views import SET as SET_QUOTA
 from deployments.quota.views import quota_page
@@ -306,17 +306,17 @@ class PriceLimitAdmin(ReadOnlyAdmin):
 
 @admin.register(QueueGroup)
 class QueueGroupAdmin(ReadOnlyAdmin):
-    """The shares of the groups that take turns in the queue."""
+    """The weights of the groups that take turns in the queue."""
 
-    list_display = ["__str__", "share"]
+    list_display = ["__str__", "weight"]
     list_select_related = ["identity", "team__organisation"]
 
     def has_add_permission(self, request: HttpRequest) -> bool:
-        """Return whether the person may set shares."""
-        return may(identity_of(request), SET_SHARE)
+        """Return whether the person may set weights."""
+        return may(identity_of(request), SET_WEIGHT)
 
     def add_view(self, request: HttpRequest, form_url: str = "", extra_context: Any = None) -> HttpResponse:
-        """Show the queue and the shares, with the form that sets them."""
+        """Show the queue and the weights, with the form that sets them."""
         return in_panel(queue_page, request)
 
 

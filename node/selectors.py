@@ -105,7 +105,7 @@ def latest_sample(node: Node) -> UsageSample | None:
     return UsageSample.objects.filter(node=node).order_by("-at").first()
 
 
-def busy_share(node: Node, now: datetime) -> float | None:
+def busy_fraction(node: Node, now: datetime) -> float | None:
     """Return how busy the machine's cores are, from 0 to 1, with all its programs; None before the first measurement.
 
     The result is the higher of the newest sample and the mean of the last `cpu_sustained_s`. So a machine that is

@@ -14,6 +14,13 @@ from typing import Self
 
 from capabilities.rules.numbers_network import BidNumbers
 
+# The variables by which earlier releases knew a setting. They count while the present one is unset.
+FORMERLY: Mapping[str, str] = MappingProxyType(
+    {
+        "DMS_ONBOARD_MIN_PERCENT": "DMS_ONBOARD_MIN_SHARE_PERCENT",
+        "DMS_ONBOARD_MAX_PERCENT": "DMS_ONBOARD_MAX_SHARE_PERCENT",
+    }
+)
 # `DMS_DEADLINES=original` sets these as the original has them; a variable of its own still overrides each.
 DEADLINES: Mapping[str, Mapping[str, float]] = MappingProxyType(
     {
@@ -195,8 +202,8 @@ class Numbers(BidNumbers):
 
     # Onboarding.
     onboard_min_cores: int = 1
-    onboard_min_share_percent: int = 10
-    onboard_max_share_percent: int = 90
+    onboard_min_percent: int = 10
+    onboard_max_percent: int = 90
     onboard_min_disk_bytes: int = 1 << 30
 
     # Benchmark.
@@ -489,6 +496,7 @@ class Numbers(BidNumbers):
         values: dict[str, float | int] = dict(DEADLINES.get(preset, {}))
         for field in fields(cls):
             name = f"DMS_{field.name.upper()}"
+            name = name if name in environ else FORMERLY.get(name, name)
             text = environ.get(name)
             if text is None:
                 continue

@@ -1,1 +1,1 @@
-"""Files and folders that travel with an ensemble, in parts that are named by their BLAKE3 hash."""
+"""Files and folders that travel with an ensemble, in chunks that are named by their BLAKE3 hash."""

@@ -1,7 +1,7 @@
-"""Upload of files in parts, and their way to the sites that run a deployment.
+"""Upload of files in chunks, and their way to the sites that run a deployment.
 
-Whoever uploads asks first which parts are missing. So an interrupted upload continues where it ended, and a changed
-folder sends only what is new. The names of all parts follow from their content, so repeating a request is harmless.
+Whoever uploads asks first which chunks are missing. So an interrupted upload continues where it ended, and a changed
+folder sends only what is new. The names of all chunks follow from their content, so repeating a request is harmless.
 
 Results travel the other way, as one archive, when an allocation has ended.
 """
@@ -29,7 +29,7 @@ from deployments.files.messages import (
     ResultsResponse,
     Stored,
 )
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.rules.repository import Repository
 from deployments.files.services import fetch, results_left, results_source, store_of, store_with
 from deployments.models import Allocation, Share
@@ -42,15 +42,15 @@ from node.actors.registry import Call, behavior
 
 @behavior("/dms/node/deployment/files/missing", request=PartNames, response=MissingParts)
 def files_missing(call: Call, request: PartNames) -> MissingParts:
-    """Return which parts of files the caller has not uploaded yet."""
-    return MissingParts(missing=store_of(call.invoker).missing(request.parts))
+    """Return which chunks of files the caller has not uploaded yet."""
+    return MissingParts(missing=store_of(call.invoker).missing(request.chunks))
 
 
 @behavior("/dms/node/deployment/files/add", request=AddParts, response=Stored)
 def files_add(call: Call, request: AddParts) -> Stored:
-    """Store parts of the caller's files."""
+    """Store chunks of the caller's files."""
     demand_room()
-    return Stored(parts=store_of(call.invoker).add_all(request.content()))
+    return Stored(chunks=store_of(call.invoker).add_all(request.content()))
 
 
 @behavior("/dms/node/deployment/files/complete", request=BundleRequest, response=BundleResponse)
@@ -76,7 +76,7 @@ def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
 
 @behavior("/dms/ensemble/{id}/files", request=JobPartsRequest, response=Parts)
 def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
-    """Return parts of files to a site that runs an allocation with them; as many as fit into a message."""
+    """Return chunks of files to a site that runs an allocation with them; as many as fit into a message."""
     share = Share.objects.filter(
         deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch
     ).select_related("deployment__owner")
@@ -92,21 +92,21 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
         raise not_found("file", request.bundle[:16])
     store = store_with(row.deployment.owner, request.bundle)
     found: list[str] = []
-    left = PART_BYTES
-    for part in request.parts:
-        if not store.holds(request.bundle, part):
-            raise Refusal("not_found", f"the part {part[:16]} does not belong to these files", status=404)
-        data = store.read(part)
+    left = BUNDLE_CHUNK_BYTES
+    for chunk in request.chunks:
+        if not store.holds(request.bundle, chunk):
+            raise Refusal("not_found", f"the chunk {chunk[:16]} does not belong to these files", status=404)
+        data = store.read(chunk)
         left -= len(data)
         if found and left < 0:
             break
         found.append(base64.b64encode(data).decode())
-    return Parts(parts=found)
+    return Parts(chunks=found)
 
 
 @behavior(f"{BASE}results", request=ResultsRequest, response=ResultsResponse)
 def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
-    """Return a part of the archive with the results of an ended allocation to its orchestrator."""
+    """Return a piece of the archive with the results of an ended allocation to its orchestrator."""
     deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
     allocation = allocation_of(deployment, request.alloc_name)
     source = results_source()

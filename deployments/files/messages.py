@@ -1,4 +1,4 @@
-"""Requests and responses about files that travel in parts. A part has at most 512 KiB, a message at most 1 MiB."""
+"""Requests and responses about files that travel in chunks. A chunk has at most 512 KiB, a message at most 1 MiB."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pydantic import Field, StringConstraints
 
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import ASKED_MAX
-from deployments.files.rules.entries import DIGEST, PART_BYTES, PATH_MAX, SIZE_MAX
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
 from deployments.files.rules.repository import ADDRESS_MAX
 from deployments.remote.messages import OfAllocation
 from node.actors.rules.message import Message
@@ -18,46 +18,46 @@ Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]
 
 
 class PartNames(Message):
-    """Parts of files, by their BLAKE3 hashes."""
+    """Chunks of files, by their BLAKE3 hashes."""
 
-    parts: list[Digest] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[Digest] = Field(alias="Parts", max_length=ASKED_MAX)
 
 
 class MissingParts(Message):
-    """Those parts that this site does not have."""
+    """Those chunks that this site does not have."""
 
     missing: list[str] = Field(alias="Missing")
 
 
 class Parts(Message):
-    """The content of parts, each in base64."""
+    """The content of chunks, each in base64."""
 
-    parts: list[str] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[str] = Field(alias="Parts", max_length=ASKED_MAX)
 
 
 class AddParts(Message):
-    """The content of parts, each in base64.
+    """The content of chunks, each in base64.
 
-    A body of type `application/octet-stream` has the parts as they are, each after its length in four bytes.
+    A body of type `application/octet-stream` has the chunks as they are, each after its length in four bytes.
     """
 
-    parts: list[str | bytes] = Field(alias="Parts", max_length=ASKED_MAX)
+    chunks: list[str | bytes] = Field(alias="Parts", max_length=ASKED_MAX)
 
     def content(self) -> list[bytes]:
-        """Return the parts; raise Refusal if one is not base64."""
+        """Return the chunks; raise Refusal if one is not base64."""
         try:
             return [
-                part if isinstance(part, bytes) else base64.b64decode(part, validate=True)
-                for part in self.parts
+                chunk if isinstance(chunk, bytes) else base64.b64decode(chunk, validate=True)
+                for chunk in self.chunks
             ]
         except ValueError:
             raise Refusal("invalid_request", "Parts: an item is not base64") from None
 
 
 class Stored(Message):
-    """The names of the stored parts, in the order of the request."""
+    """The names of the stored chunks, in the order of the request."""
 
-    parts: list[str] = Field(alias="Parts")
+    chunks: list[str] = Field(alias="Parts")
 
 
 class BundleRequest(Message):
@@ -101,21 +101,21 @@ class RepositoryResponse(BundleResponse):
 
 
 class JobPartsRequest(PartNames):
-    """Parts of a bundle that the ensemble in the path uses, and the orchestrator's bidding round."""
+    """Chunks of a bundle that the ensemble in the path uses, and the orchestrator's bidding round."""
 
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
     bundle: Digest = Field(alias="Bundle")
 
 
 class ResultsRequest(OfAllocation):
-    """A part of the archive with the results of an ended allocation."""
+    """A piece of the archive with the results of an ended allocation."""
 
     offset: int = Field(0, alias="Offset", ge=0, le=SIZE_MAX)
-    size: int = Field(alias="Bytes", ge=0, le=PART_BYTES, description="0: only say what there is.")
+    size: int = Field(alias="Bytes", ge=0, le=BUNDLE_CHUNK_BYTES, description="0: only say what there is.")
 
 
 class ResultsResponse(Message):
-    """A part of an archive, in base64. Without an archive, `Version` is empty."""
+    """A piece of an archive, in base64. Without an archive, `Version` is empty."""
 
     version: str = Field("", alias="Version", description="Changes with the content.")
     size: int = Field(0, alias="Bytes", description="The size of the whole archive.")

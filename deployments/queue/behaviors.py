@@ -7,9 +7,9 @@ from pydantic import Field
 from capabilities.models import Identity, Team
 from capabilities.people.services import identity_named, team_get
 from capabilities.rules.product import DMS
-from deployments.queue.rules.fairness import SHARE_MAX, USUAL_SHARE
+from deployments.queue.rules.fairness import USUAL_WEIGHT, WEIGHT_MAX
 from deployments.queue.selectors import groups_seen_by, queue_seen_by
-from deployments.queue.services.fairness import share_set
+from deployments.queue.services.fairness import weight_set
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 
@@ -31,35 +31,38 @@ class QueueGroupLine(Message):
     """A team, or a person whose deployments belong to no team."""
 
     name: str = Field(alias="Name")
-    share: float = Field(alias="Share", description="Compared with those of the other groups; 1 is usual.")
+    weight: float = Field(
+        alias="Share", description="Its weight, compared with those of the other groups; 1 is usual."
+    )
     used: float = Field(
-        alias="UsedOfShare", description="Part of its share that it has used; what is a week old counts half."
+        alias="UsedOfShare",
+        description="Fraction of its entitlement that it has used; what is a week old counts half.",
     )
 
 
 class QueueListResponse(Message):
-    """The queue in the order of turns, and the groups with their shares."""
+    """The queue in the order of turns, and the groups with their weights."""
 
     waiting: list[QueueEntry] = Field(alias="Waiting")
     groups: list[QueueGroupLine] = Field(alias="Groups")
 
 
-class ShareRequest(Message):
-    """The share of one team or one person."""
+class WeightRequest(Message):
+    """The weight of one team or one person."""
 
     name: str = Field(alias="Name", description="Name or DID of the account, or `organisation/team`.")
-    share: float = Field(
-        USUAL_SHARE,
+    weight: float = Field(
+        USUAL_WEIGHT,
         alias="Share",
         gt=0,
-        le=SHARE_MAX,
-        description="A share of 2 allows twice as much as a share of 1.",
+        le=WEIGHT_MAX,
+        description="A weight of 2 allows twice as much as a weight of 1. Also accepted as `Weight`.",
     )
 
 
 @behavior("/dms/node/queue/list", request=Empty, response=QueueListResponse)
 def queue_list(call: Call, request: Empty) -> QueueListResponse:
-    """List who waits in the queue, in which order and why, and the shares of the groups."""
+    """List who waits in the queue, in which order and why, and the weights of the groups."""
     waiting = []
     for entry in queue_seen_by(call.invoker):
         row = entry.deployment
@@ -78,22 +81,22 @@ def queue_list(call: Call, request: Empty) -> QueueListResponse:
         place = entry.place.number
         waiting.append(QueueEntry(place=place, why=why, since=entry.since.isoformat(), **shown))
     groups = [
-        QueueGroupLine(name=line.name, share=line.share, used=round(line.used, 4))
+        QueueGroupLine(name=line.name, weight=line.weight, used=round(line.used, 4))
         for line in groups_seen_by(call.invoker)
     ]
     return QueueListResponse(waiting=waiting, groups=groups)
 
 
-@behavior("/dms/node/queue/share", request=ShareRequest, response=QueueGroupLine, changes=True)
-def queue_share(call: Call, request: ShareRequest) -> QueueGroupLine:
+@behavior("/dms/node/queue/share", request=WeightRequest, response=QueueGroupLine, changes=True)
+def queue_weight(call: Call, request: WeightRequest) -> QueueGroupLine:
     """Set how much a team or a person may use compared with others, before these go first in the queue."""
     group = _group(call.invoker, request.name)
-    row = share_set(group, request.share)
+    row = weight_set(group, request.weight)
     used = next(
         (line.used for line in groups_seen_by(call.invoker) if line.key == (row.team_id, row.identity_id)),
         0.0,
     )
-    return QueueGroupLine(name=str(group), share=row.share, used=round(used, 4))
+    return QueueGroupLine(name=str(group), weight=row.weight, used=round(used, 4))
 
 
 def _group(invoker: Identity, name: str) -> Team | Identity:

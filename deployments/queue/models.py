@@ -9,7 +9,7 @@ from capabilities.models import Identity
 
 
 class QueueGroup(Recorded):
-    """A team, or a person whose deployments belong to no team: its share of the site, and what it has used.
+    """A team, or a person whose deployments belong to no team: its weight, and what it has used.
 
     The amounts are those of `UsageHour`. What was used a week before `counted_to` counts half.
     """
@@ -22,7 +22,9 @@ class QueueGroup(Recorded):
     team = models.OneToOneField(
         "capabilities.Team", null=True, blank=True, on_delete=models.CASCADE, related_name="queue_group"
     )
-    share = models.FloatField(default=1.0, help_text="How much it may use, compared with the other groups.")
+    weight = models.FloatField(
+        db_column="share", default=1.0, help_text="How much it may use, compared with the other groups."
+    )
     cpu_held_ms = models.FloatField(default=0.0, editable=False)
     ram_held_mib_s = models.FloatField(default=0.0, editable=False)
     gpu_held_s = models.FloatField(default=0.0, editable=False)
@@ -33,7 +35,7 @@ class QueueGroup(Recorded):
             models.CheckConstraint(
                 condition=models.Q(identity=None) ^ models.Q(team=None), name="queue_group_of_one"
             ),
-            models.CheckConstraint(condition=models.Q(share__gt=0), name="queue_share_positive"),
+            models.CheckConstraint(condition=models.Q(weight__gt=0), name="queue_share_positive"),
         ]
 
     def __str__(self) -> str:

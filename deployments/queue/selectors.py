@@ -9,7 +9,7 @@ from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.services import sees_all
 from deployments.models import Deployment
-from deployments.queue.rules.fairness import used_of_share
+from deployments.queue.rules.fairness import used_of_entitlement
 from deployments.queue.services.fairness import Key, capacity, groups_of, held_now, key_of
 from deployments.queue.services.queue import QUEUED, Place, standing
 from deployments.selectors import in_queue, visible_to
@@ -31,11 +31,11 @@ class Entry:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A group with its share. `used`: how much of its share it has used in the last weeks; 1 is all of it."""
+    """A group with its weight. `used`: how much of its entitlement it has used in the last weeks; 1 is all of it."""
 
     name: str
     key: Key
-    share: float
+    weight: float
     used: float
 
 
@@ -64,10 +64,10 @@ def groups_seen_by(identity: Identity) -> list[Line]:
     waiting = Deployment.objects.filter(in_queue())
     asked = {key_of(*row) for row in waiting.order_by().values_list("team_id", "owner_id")}
     groups = groups_of(site, held_now(site), asked)
-    used = used_of_share(groups)
+    used = used_of_entitlement(groups)
     own = {(None, identity.pk), *((team, None) for team in team_ids(identity))}
     whole = sees_all(identity)
     lines = [
-        Line(group.name, key, group.share, used[key]) for key, group in groups.items() if whole or key in own
+        Line(group.name, key, group.weight, used[key]) for key, group in groups.items() if whole or key in own
     ]
     return sorted(lines, key=lambda line: (-line.used, line.name))

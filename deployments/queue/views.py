@@ -1,4 +1,4 @@
-"""The page that shows who waits in which order and why, and the shares of the groups."""
+"""The page that shows who waits in which order and why, and the weights of the groups."""
 
 from __future__ import annotations
 
@@ -14,25 +14,27 @@ from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
 
 LIST = "/dms/node/queue/list"
-SHARE = "/dms/node/queue/share"
+SET_WEIGHT = "/dms/node/queue/share"
 
 
 @login_required
 @require_http_methods(["GET", "POST"])
 def queue(request: HttpRequest) -> HttpResponse:
-    """Show the queue. A POST sets the share of a group."""
+    """Show the queue. A POST sets the weight of a group."""
     demand(request, LIST)
     identity = identity_of(request)
     if request.method == "POST":
         with refusals_told(request):
             set_to = invoke(
-                request, SHARE, {"Name": request.POST.get("name", ""), "Share": request.POST.get("share", "")}
+                request,
+                SET_WEIGHT,
+                {"Name": request.POST.get("name", ""), "Weight": request.POST.get("weight", "")},
             )
-            messages.success(request, f"The share of {set_to['Name']} is {set_to['Share']:g} from now on.")
+            messages.success(request, f"The weight of {set_to['Name']} is {set_to['Share']:g} from now on.")
         return redirect("queue")
     context = {
         "waiting": queue_seen_by(identity),
         "groups": groups_seen_by(identity),
-        "may_set": invocation.may(identity, SHARE),
+        "may_set": invocation.may(identity, SET_WEIGHT),
     }
     return render(request, "deployments/queue.html", context)

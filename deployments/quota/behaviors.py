@@ -49,7 +49,7 @@ class QuotaSetRequest(Message):
         None, alias="Disk", description='Disk space in GiB, or with a unit: "10GiB".'
     )
     gpus: Amount | None = Field(
-        None, alias="GPUs", description="Number of GPUs; a share of one counts as one."
+        None, alias="GPUs", description="Number of GPUs; a portion of one counts as one."
     )
     running_time_s: Amount | None = Field(
         None, alias="RunningTimeSeconds", description="Seconds for which one deployment may run."

@@ -45,7 +45,7 @@ def read_sizing(service: Part, deploy: Part | None) -> Sizing:
     found = Sizing()
     most_cores = _first(
         (limits, "cpus", _cores), (service, "cpus", _cores), (service, "cpu_count", _cores)
-    ) or _share(service)
+    ) or _quota_cores(service)
     least_cores = _first((reserved, "cpus", _cores))
     most_ram = _first((limits, "memory", _size), (service, "mem_limit", _size))
     least_ram = _first((reserved, "memory", _size), (service, "mem_reservation", _size))
@@ -94,7 +94,7 @@ def _first(*places: tuple[Part | None, str, Any]) -> str:
     return chosen
 
 
-def _share(service: Part) -> str:
+def _quota_cores(service: Part) -> str:
     """Return the cores that a quota within a period means. A period is 100 ms unless the file says otherwise."""
     quota, period = (duration_us(service.text(key)) for key in ("cpu_quota", "cpu_period"))
     return _cores(str(quota / (period or 100_000))) or "" if quota else ""

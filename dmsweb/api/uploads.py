@@ -1,7 +1,7 @@
-"""The endpoint for parts of files, which stores them while they arrive.
+"""The endpoint for chunks of files, which stores them while they arrive.
 
 Django would first store the whole body, and then copy it several times. That takes more time than everything else. The
-behavior decides who may upload: it is invoked without any parts before the first one is read.
+behavior decides who may upload: it is invoked without any chunks before the first one is read.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import ASKED_MAX
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.services import store_of
 from deployments.outside import FileStore
 from deployments.sharing.checks import capability_refused
@@ -46,20 +46,20 @@ ADD = "/dms/node/deployment/files/add"
 PATH = f"/api/v1{ADD}"
 KIND = b"application/octet-stream"
 THREADS = 8
-# So much of a request goes to a thread at once. To wake one for each part costs as much as storing the part.
-BATCH_BYTES = 8 * PART_BYTES
+# So much of a request goes to a thread at once. To wake one for each chunk costs as much as storing the chunk.
+BATCH_BYTES = 8 * BUNDLE_CHUNK_BYTES
 UPLOADS = SharedSupply("uploads", "uploads_at_once", "too_many_uploads", "try again when one has ended")
 
 
 class Uploads:
-    """ASGI middleware that takes the parts in a body of `KIND`, and passes on all other requests."""
+    """ASGI middleware that takes the chunks in a body of `KIND`, and passes on all other requests."""
 
     def __init__(self, application: Application) -> None:
         self._application = application
         self._threads = ThreadPoolExecutor(THREADS, "uploads")
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Store the parts of a body, and answer with their names."""
+        """Store the chunks of a body, and answer with their names."""
         if scope["type"] != "http" or scope["path"] != PATH or scope["method"] != "POST":
             await self._application(scope, receive, send)
             return
@@ -81,7 +81,7 @@ class Uploads:
             names: list[str] = []
             with await UPLOADS.aheld((who.identity.pk,)):
                 async with watched(look_at(who, partial(capability_refused, path=ADD)), [who.user]):
-                    async for batch in _batches(parts(heard)):
+                    async for batch in _batches(chunks(heard)):
                         names += await loop.run_in_executor(self._threads, store.add_all, batch)
         except Exception as error:  # noqa: BLE001 - `of` logs unexpected errors
             refusal = problems.of(error)
@@ -94,8 +94,8 @@ class Uploads:
         await _answer(send, 200, {"Parts": names}, b"application/json")
 
 
-async def parts(receive: Receive) -> AsyncIterator[bytes]:
-    """Yield the parts of a body, each as soon as it is complete. Raise Refusal if the body is broken or too large."""
+async def chunks(receive: Receive) -> AsyncIterator[bytes]:
+    """Yield the chunks of a body, each as soon as it is complete. Raise Refusal if the body is broken or too large."""
     held: deque[memoryview] = deque()
     seen, have, size, more = 0, 0, -1, True
     while more:
@@ -111,26 +111,26 @@ async def parts(receive: Receive) -> AsyncIterator[bytes]:
             most = NUMBERS.files_request_max_bytes
             detail = f"the body has at least {seen} bytes, but the limit is {most}"
             raise Refusal("request_too_large", detail, status=413, hint="split it into smaller requests")
-        # Each part comes after its size, in four bytes.
+        # Each chunk comes after its size, in four bytes.
         while have >= (size if size >= 0 else 4):
             if size < 0:
                 size = int.from_bytes(_taken(held, 4), "big")
                 have -= 4
-                if size > PART_BYTES:
-                    detail = f"a part has at most {PART_BYTES} bytes, not {size}"
+                if size > BUNDLE_CHUNK_BYTES:
+                    detail = f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}"
                     raise Refusal("part_too_large", detail)
                 continue
             yield _taken(held, size)
             have, size = have - size, -1
     if have or size >= 0:
-        raise Refusal("invalid_request", "the body ends in the middle of a part")
+        raise Refusal("invalid_request", "the body ends in the middle of a chunk")
 
 
 async def _batches(found: AsyncIterator[bytes]) -> AsyncIterator[list[bytes]]:
     batch, size = list[bytes](), 0
-    async for part in found:
-        batch.append(part)
-        size += len(part)
+    async for chunk in found:
+        batch.append(chunk)
+        size += len(chunk)
         if size >= BATCH_BYTES or len(batch) >= ASKED_MAX:
             yield batch
             batch, size = [], 0

@@ -113,7 +113,7 @@ VERBS: dict[str, tuple[str, str]] = {
     ),
     "queue": (
         "dmsweb.cli.node.queue:queue",
-        "Show who waits in which order and why, or set shares.",
+        "Show who waits in which order and why, or set weights.",
     ),
     "volume": ("dmsweb.cli.deployment.volume:volume", "List, show or delete volumes."),
     "secret": (

@@ -20,7 +20,7 @@ from dmsweb.testbed.shell import run, within
 
 # The paths that each site may call at each other: the public ones, and those for bids and jobs.
 ALLOWED = ("/public", "/dms/deployment")
-SHARE_OF_MEMORY = 4
+MEMORY_DIVISOR = 4
 LOOK_S = 0.2
 
 
@@ -94,7 +94,7 @@ def onboard(site: SitePlan, host: SitePlan | None = None) -> None:
     until = time.monotonic() + NUMBERS.testbed_end_timeout_s
     while True:
         spec = client.call("/dms/node/hardware/spec", which)
-        ram = int(spec["Resources"]["ram"]["size"]) // SHARE_OF_MEMORY
+        ram = int(spec["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
         offer = {
             "cpu": {"cores": 1},
             "ram": {"size": f"{ram >> 20}MiB"},

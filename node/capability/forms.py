@@ -71,7 +71,7 @@ class CapabilityForm(forms.Form):
     owner_share = forms.CharField(
         required=False,
         max_length=10,
-        label="Largest share of one owner",
+        label="Most for one owner",
         help_text="Percent of the onboarded resources; empty: no limit",
     )
     min_price = forms.CharField(
@@ -232,14 +232,14 @@ def _initial(node: Node) -> dict[str, Any]:
     preferences: Mapping[str, Any] = node.preferences
     owners = preferences.get("owners", {})
     hours = preferences.get("opening_hours", {})
-    share, lock_s = preferences.get("owner_share"), preferences.get("lock_bids")
+    percent, lock_s = preferences.get("owner_share"), preferences.get("lock_bids")
     notice_h = preferences.get("idle_gpus")
     return {
         "name": node.name,
         "price": rates.words if (rates := rates_of(node)) else "",
         **{name: node.location.get(name, "") for name in PLACE},
         "executors": ", ".join(preferences.get("executors", [])),
-        "owner_share": f"{share:g}" if share else "",
+        "owner_share": f"{percent:g}" if percent else "",
         "min_price": _shown(preferences.get("min_price", {})),
         "allow": "\n".join(owners.get("allow", [])),
         "deny": "\n".join(owners.get("deny", [])),

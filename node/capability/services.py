@@ -170,6 +170,7 @@ def _place_faults(given: Mapping[str, str], place: Mapping[str, str]) -> list[Re
 
 def preferences_set(call: Call, settings: Mapping[str, Any], *, whole: bool) -> dict[str, Any]:
     """Set all preferences (`whole`), or only those in `settings`. An empty one is removed."""
+    settings = {preferences.STORED_AS.get(name, name): value for name, value in settings.items()}
     found, reasons = preferences.read(settings)
     if reasons:
         raise _invalid("invalid_preferences", reasons)

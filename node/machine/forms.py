@@ -50,7 +50,7 @@ class OnboardForm(forms.Form):
             "cpu": f"{NUMBERS.onboard_min_cores} to {cores(self.facts.cpu_centicores)} cores",
             "ram": _range(self.facts.ram_bytes),
             "disk": f"at least {gib(NUMBERS.onboard_min_disk_bytes)} GiB, at most "
-            f"{NUMBERS.onboard_max_share_percent} % of what is free where work is stored",
+            f"{NUMBERS.onboard_max_percent} % of what is free where work is stored",
         }
 
     def _initial(self, current: Any) -> dict[str, Any]:
@@ -70,7 +70,7 @@ class OnboardForm(forms.Form):
         chosen = [gpu for gpu in self.facts.gpus if str(gpu.index) in data["gpus"]]
         return {
             "NoGPU": not chosen,
-            "GPUs": ",".join(f"{gpu.index}:{_share(gpu)}" for gpu in chosen),
+            "GPUs": ",".join(f"{gpu.index}:{_most_vram(gpu)}" for gpu in chosen),
             "Config": {
                 "onboarded_resources": {
                     "cpu": {"cores": float(data["cpu"])},
@@ -115,15 +115,15 @@ def _number(value: int) -> str:
     return f"{value / GIB:.2f}".rstrip("0").rstrip(".")
 
 
-def _share(gpu: Gpu) -> str:
+def _most_vram(gpu: Gpu) -> str:
     """Return the part of a GPU's memory that may be offered, in GiB."""
-    return _number(gpu.vram_bytes * NUMBERS.onboard_max_share_percent // 100)
+    return _number(gpu.vram_bytes * NUMBERS.onboard_max_percent // 100)
 
 
 def _range(total: int) -> str:
     # Rounded inwards, so that both shown limits are accepted.
-    low = show_bytes(-(-total * NUMBERS.onboard_min_share_percent // 100), up=True)
-    high = show_bytes(total * NUMBERS.onboard_max_share_percent // 100)
+    low = show_bytes(-(-total * NUMBERS.onboard_min_percent // 100), up=True)
+    high = show_bytes(total * NUMBERS.onboard_max_percent // 100)
     return f"{low} to {high} of {show_bytes(total)}"
 
 

@@ -65,7 +65,7 @@ def meters(view: LedgerView, facts: HardwareFacts, sample: UsageSample | None) -
 def _gpu_meters(offered: Resources, allocated: Resources, committed: Resources) -> Iterable[Meter]:
     for gpu in offered.gpus:
         ours, promised = (
-            sum(share.vram_bytes for share in part.gpus if share.identity == gpu.identity)
+            sum(portion.vram_bytes for portion in part.gpus if portion.identity == gpu.identity)
             for part in (allocated, committed)
         )
         exact = f"{ours:,} of {gpu.vram_bytes:,} bytes of VRAM allocated, {promised:,} committed"
@@ -82,15 +82,15 @@ def series(node: Node, now: datetime, window: timedelta) -> dict[str, Any]:
     )
     rows = rows[:: max(1, -(-len(rows) // CHART_POINTS))]
 
-    def share(used: int, total: int) -> float:
+    def percent(used: int, total: int) -> float:
         return round(100 * used / total, 2) if total else 0.0
 
     return {
         "at": [int(row[0].timestamp()) for row in rows],
         "series": [
             {"name": "CPU", "values": [round(row[1], 2) for row in rows]},
-            {"name": "Memory", "values": [share(row[2], facts.ram_bytes) for row in rows]},
-            {"name": "Disk", "values": [share(row[3], facts.disk_bytes) for row in rows]},
+            {"name": "Memory", "values": [percent(row[2], facts.ram_bytes) for row in rows]},
+            {"name": "Disk", "values": [percent(row[3], facts.disk_bytes) for row in rows]},
         ],
     }
 

@@ -49,7 +49,7 @@ def machine_metrics(node: Node) -> Iterator[Metric]:
     cores = GaugeMetricFamily("dms_cores", "Cores in the ledger.", labels=["state"])
     memory = GaugeMetricFamily("dms_memory_bytes", "Memory in the ledger.", labels=["state"])
     disk = GaugeMetricFamily("dms_disk_bytes", "Disk in the ledger.", labels=["state"])
-    gpus = GaugeMetricFamily("dms_gpus", "GPUs and shares of GPUs in the ledger.", labels=["state"])
+    gpus = GaugeMetricFamily("dms_gpus", "GPUs and portions of GPUs in the ledger.", labels=["state"])
     for state, amount in amounts.items():
         cores.add_metric([state], amount.cpu_centicores / 100)
         memory.add_metric([state], amount.ram_bytes)

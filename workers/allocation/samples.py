@@ -166,4 +166,4 @@ COPIED = (
 
 
 def _gpus(one: Running, told: Stats, gpus: GpuLook | None) -> list[dict[str, Any]]:
-    return gpus.shares(one.gpus, told.processes) if gpus and one.gpus else []
+    return gpus.portions(one.gpus, told.processes) if gpus and one.gpus else []

@@ -1,1 +1,1 @@
-"""Travelling files on this machine: the store of their parts, and the folders that containers mount."""
+"""Travelling files on this machine: the store of their chunks, and the folders that containers mount."""

@@ -28,7 +28,7 @@ def ignored_by_build(store: Store, digest: str, dockerfile: str) -> Ignored:
             if entry is None or entry.type == FOLDER:
                 break
             if entry.type != LINK:
-                return next(store.content(entry), b"")  # a part is larger than an ignore file may be
+                return next(store.content(entry), b"")  # a chunk is larger than an ignore file may be
             path = posixpath.normpath(posixpath.join(posixpath.dirname(path), text_of(entry.to)))
         return None
 
@@ -96,6 +96,6 @@ class Folder:
                 yield entry
 
     def drop(self) -> None:
-        """Delete the parts that can be fetched again."""
+        """Delete the chunks that can be fetched again."""
         if self._again:
-            self._store.drop_parts(self._digest)
+            self._store.drop_chunks(self._digest)

@@ -20,8 +20,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import DOCKERFILE
 from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
-from deployments.files.rules.bundle import batches, sized_parts
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.bundle import batches, sized_chunks
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.models import Allocation
 from node.workers.rules import on_worker_node
 from node.workers.stopping import pause
@@ -30,11 +30,11 @@ from workers.files.context import Folder
 from workers.files.downloads import downloaded
 from workers.files.sources import HostSource, OrchestratorSource, Source
 from workers.files.store import Absent, Store
-from workers.files.trees import archive, beginning, parts_in, tree_of, update
+from workers.files.trees import archive, beginning, chunks_in, tree_of, update
 
 MIB = 1 << 20
 PAUSE_S = 1.0
-# Damaged parts are found one by one.
+# Damaged chunks are found one by one.
 DAMAGED_MAX = 100
 TREES_MAX = 8
 Result = TypeVar("Result")
@@ -65,7 +65,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
             tree = _obtained(request, store, digest, source, partial(tree_of, store, digest))
             mounts.append(Mount(tree, place, read_only=True))
             if source is not None:
-                store.drop_parts(digest)
+                store.drop_chunks(digest)
         elif volume is None:
             _obtained(request, store, digest, source, partial(store.verify, digest))
             # The command must be able to write to the folder in which it works.
@@ -100,7 +100,7 @@ def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:
 
 
 def source_of(allocation: Allocation) -> Source | None:
-    """Return where this node gets missing parts; None on the node to which they were uploaded."""
+    """Return where this node gets missing chunks; None on the node to which they were uploaded."""
     if on_worker_node():
         return HostSource(allocation)
     return OrchestratorSource(allocation) if allocation.deployment.site else None
@@ -128,7 +128,7 @@ def obtain(
     say: Callable[[str], None] = lambda text: None,
     stopped: Callable[[], bool] = lambda: False,
 ) -> Result:
-    """Return the result of `use`, which needs a complete bundle. Get the parts that it finds missing or damaged.
+    """Return the result of `use`, which needs a complete bundle. Get the chunks that it finds missing or damaged.
 
     Raise Refusal if that is impossible.
     """
@@ -142,31 +142,31 @@ def obtain(
                 raise
             _fetch(store, digest, source, say, stopped)
             store.complete(digest)
-    raise Refusal("files_missing", "too many parts are damaged: the disk of this node may be faulty")
+    raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
 
 
 def _fetch(
     store: Store, digest: str, source: Source, say: Callable[[str], None], stopped: Callable[[], bool]
 ) -> None:
-    """Get all missing parts: first the bundle, then its list, then the files."""
+    """Get all missing chunks: first the bundle, then its list, then the files."""
     get = partial(_get, store, digest, source, stopped)
     get([[digest]])
     bundle = store.bundle(digest)
-    for some in _several(batches((part, PART_BYTES) for part in bundle.list)):
+    for some in _several(batches((chunk, BUNDLE_CHUNK_BYTES) for chunk in bundle.list)):
         get(some)
-    # A node keeps only the tree of a mounted bundle. Its next version has mostly the same parts.
+    # A node keeps only the tree of a mounted bundle. Its next version has mostly the same chunks.
     for tree in store.trees()[:TREES_MAX]:
-        lacking = set(store.missing(part for part, _ in sized_parts(store.entries(digest))))
-        for data in parts_in(tree, store.entries(digest), lacking.__contains__):
+        lacking = set(store.missing(chunk for chunk, _ in sized_chunks(store.entries(digest))))
+        for data in chunks_in(tree, store.entries(digest), lacking.__contains__):
             store.add(data, lacking)
     seen = 0
 
     def wanted() -> Iterator[tuple[str, int]]:
         nonlocal seen
-        for part, size in sized_parts(store.entries(digest)):
+        for chunk, size in sized_chunks(store.entries(digest)):
             seen += size
-            if store.missing([part]):
-                yield part, size
+            if store.missing([chunk]):
+                yield chunk, size
 
     for some in _several(batches(wanted())):
         say(f"fetching files: {seen // MIB} of {bundle.size // MIB} MiB")
@@ -181,13 +181,13 @@ def _several(groups: Iterator[list[str]]) -> Iterator[list[list[str]]]:
 def _get(
     store: Store, digest: str, source: Source, stopped: Callable[[], bool], groups: Sequence[Sequence[str]]
 ) -> None:
-    """Get these parts. A source that does not answer is asked again for a while."""
+    """Get these chunks. A source that does not answer is asked again for a while."""
     until = time.monotonic() + NUMBERS.files_lost_s
     while left := [some for group in groups if (some := store.missing(group))]:
         if stopped():
             raise Refusal("stopped", "it was stopped before they had arrived")
         refused: Refusal | None = None
-        names = {part for group in left for part in group}
+        names = {chunk for group in left for chunk in group}
         came = 0
         try:
             for data in source.fetch(digest, left):

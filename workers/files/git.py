@@ -20,7 +20,16 @@ import httpcore
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import Bundle, pieces
-from deployments.files.rules.entries import FILE, FOLDER, LINK, PART_BYTES, ROOT, Entry, Unfit, text_of
+from deployments.files.rules.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    LINK,
+    ROOT,
+    Entry,
+    Unfit,
+    text_of,
+)
 from deployments.files.rules.repository import Repository
 from node.machine.rules.quantities import show_bytes
 from workers.files.context import ignored_by_build
@@ -106,11 +115,11 @@ def _pack(repository: Repository, commit: str, pack: IO[bytes]) -> None:
         raise _failed(repository, "the server sends no files")
 
 
-def _lines(chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _lines(blocks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield the lines of an answer."""
     held = bytearray()
-    for chunk in chunks:
-        held += chunk
+    for block in blocks:
+        held += block
         at = 0
         while len(held) >= at + HEAD:
             try:
@@ -188,11 +197,11 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
             if kind == "tree":
                 entry = Entry(path, FOLDER, 0o755)
             elif kind == "blob" and mode in MODES:
-                size, parts = 0, []
-                for part in _content(objects, name):
-                    size += len(part)
-                    parts.append(store.add(part))
-                entry = Entry(path, FILE, MODES[mode], size, tuple(parts))
+                size, chunks = 0, []
+                for chunk in _content(objects, name):
+                    size += len(chunk)
+                    chunks.append(store.add(chunk))
+                entry = Entry(path, FILE, MODES[mode], size, tuple(chunks))
             elif kind == "blob":
                 entry = Entry(path, LINK, to=b"".join(_content(objects, name)))
             else:
@@ -212,24 +221,24 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
 
 
 def _bundled(store: Store, entries: list[Entry]) -> Bundle:
-    names = tuple(store.add(part) for part in pieces(entry.line() for entry in entries))
+    names = tuple(store.add(chunk) for chunk in pieces(entry.line() for entry in entries))
     bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names)
     store.add(bundle.document())
     return bundle
 
 
 def _content(objects: subprocess.Popen[bytes], name: str) -> Iterator[bytes]:
-    """Yield the content of an object in parts."""
+    """Yield the content of an object in chunks."""
     assert objects.stdin is not None and objects.stdout is not None
     objects.stdin.write(f"{name}\n".encode())
     objects.stdin.flush()
     left = int(objects.stdout.readline().split()[2])
     while left:
-        part = objects.stdout.read(min(left, PART_BYTES))
-        if not part:
+        chunk = objects.stdout.read(min(left, BUNDLE_CHUNK_BYTES))
+        if not chunk:
             raise Refusal("git_failed", "the repository is damaged", status=502)
-        left -= len(part)
-        yield part
+        left -= len(chunk)
+        yield chunk
     objects.stdout.read(1)
 
 

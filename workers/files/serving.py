@@ -1,4 +1,4 @@
-"""Gives parts of files to a worker node of this site. This host node gets them from the other site if need be."""
+"""Gives chunks of files to a worker node of this site. This host node gets them from the other site if need be."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from workers.remote.nodes.pipes import RENEW_S, Broken, Heartbeat, Pipe
 FETCHES = threading.Lock()
 
 
-def serve(name: str, allocation_id: str, digest: str, parts: list[str]) -> None:
-    """Write the parts to the pipe, while the other node is there."""
+def serve(name: str, allocation_id: str, digest: str, chunks: list[str]) -> None:
+    """Write the chunks to the pipe, while the other node is there."""
     pipe, wanted, alive = Pipe(f"{name}:out"), Heartbeat(f"{name}:wanted"), Heartbeat(f"{name}:alive")
     done = threading.Event()
 
@@ -34,7 +34,7 @@ def serve(name: str, allocation_id: str, digest: str, parts: list[str]) -> None:
     try:
         with suppress(Broken):
             try:
-                _serve(pipe, wanted, allocation_id, digest, parts)
+                _serve(pipe, wanted, allocation_id, digest, chunks)
                 pipe.put("e", wanted=wanted.there)
             except Refusal as refusal:
                 said = {
@@ -49,12 +49,12 @@ def serve(name: str, allocation_id: str, digest: str, parts: list[str]) -> None:
         alive.end()
 
 
-def _serve(pipe: Pipe, wanted: Heartbeat, allocation_id: str, digest: str, parts: list[str]) -> None:
+def _serve(pipe: Pipe, wanted: Heartbeat, allocation_id: str, digest: str, chunks: list[str]) -> None:
     allocation = Allocation.objects.select_related("deployment", "owner").get(pk=allocation_id)
     store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, local_node().identity.did)
     source = source_of(allocation)
-    for part in parts:
-        read = partial(store.read, part)
+    for chunk in chunks:
+        read = partial(store.read, chunk)
         if source is None:
             data = read()
         else:

@@ -1,4 +1,4 @@
-"""Where a node gets the parts that it lacks: from the site that orchestrates the deployment, or from its host node."""
+"""Where a node gets the chunks that it lacks: from the site that orchestrates the deployment, or from its host node."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ SERVE = "workers.tasks.files.serve"
 
 
 class Source(Protocol):
-    """Gives parts of a bundle."""
+    """Gives chunks of a bundle."""
 
     name: str
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        """Yield the parts in `groups`, in any order and perhaps not all. Raise Refusal if there are none."""
+        """Yield the chunks in `groups`, in any order and perhaps not all. Raise Refusal if there are none."""
 
 
 class OrchestratorSource:
@@ -44,7 +44,7 @@ class OrchestratorSource:
         self._epoch = Job.objects.values_list("epoch", flat=True).get(pk=allocation.deployment_id)
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        """Yield the parts that the site sends; raise its refusal if it sends none."""
+        """Yield the chunks that the site sends; raise its refusal if it sends none."""
         if self._peer is None:
             raise Refusal("not_found", f"{self.name} is no longer known")
         asks = [
@@ -57,9 +57,9 @@ class OrchestratorSource:
             if isinstance(answer, Refusal):
                 refused = answer
                 continue
-            for part in (answer.payload or {}).get("Parts") or ():
+            for chunk in (answer.payload or {}).get("Parts") or ():
                 came = True
-                yield base64.b64decode(part)
+                yield base64.b64decode(chunk)
         if refused is not None and not came:
             raise refused
 
@@ -74,15 +74,15 @@ class HostSource:
         self._queue = node_queue(host_node().pk)
 
     def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
-        """Yield the parts that the host node puts into a pipe."""
+        """Yield the chunks that the host node puts into a pipe."""
         name = secrets.token_hex(16)
         pipe, wanted, alive = Pipe(f"{name}:out"), Heartbeat(f"{name}:wanted"), Heartbeat(f"{name}:alive")
-        parts = [part for group in groups for part in group]
+        chunks = [chunk for group in groups for chunk in group]
         try:
             wanted.give()
             current_app.send_task(
                 SERVE,
-                args=[name, self._allocation, digest, parts],
+                args=[name, self._allocation, digest, chunks],
                 queue=self._queue,
                 ignore_result=True,
                 retry=False,

@@ -1,14 +1,14 @@
-"""The parts of one owner's travelling files on this machine, named by their BLAKE3 hashes.
+"""The chunks of one owner's travelling files on this machine, named by their BLAKE3 hashes.
 
     DMS_HOME/work/volumes/<hash of the owner's DID>[-<key of a person of that site>]/.files/
-        parts/ab/ab12..          a part
-        bundles/<digest>/index   the names of all parts of a bundle, sorted, 32 bytes each
+        parts/ab/ab12..          a chunk
+        bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
         begun/<volume>           the digest and the entries of the bundle with which a volume began
         web/<checksum>           a downloaded file; only the node itself has any
 
 The folder lies among the owner's volumes, so that it is measured, listed and counted like one. No workload can mount it
-by its name, which begins with a dot. Owners share no parts: whoever guesses a digest learns nothing.
+by its name, which begins with a dot. Owners share no chunks: whoever guesses a digest learns nothing.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import FILES_VOLUME, Bundle, digest_of, sized_parts
-from deployments.files.rules.entries import FILE, PART_BYTES, Entry, is_digest, text_of
+from deployments.files.rules.bundle import FILES_VOLUME, Bundle, digest_of, sized_chunks
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES, FILE, Entry, is_digest, text_of
 from node.volume.people import keeper_parts
 from node.workers.stopping import leave_if_stopping
 from workers.volume.folders import owner_folder
@@ -39,12 +39,12 @@ Index = mmap.mmap | bytes
 
 
 class Absent(Refusal):
-    """A part is not in the store, or was damaged there."""
+    """A chunk is not in the store, or was damaged there."""
 
     def __init__(self, digest: str) -> None:
         super().__init__(
             "files_missing",
-            f"the part {digest[:16]} of the files is missing or damaged",
+            f"the chunk {digest[:16]} of the files is missing or damaged",
             status=409,
             hint="deploy again from the folder that has the files: that sends what is missing",
         )
@@ -57,7 +57,7 @@ class Store:
         self.root = root
         # The store beside the volumes. For a person of another site that is the one of the whole site.
         self._of_owner = of_owner or root
-        # The last shared part: the next small file lies in it, too.
+        # The last shared chunk: the next small file lies in it, too.
         self._shared = ("", b"")
 
     @classmethod
@@ -90,33 +90,33 @@ class Store:
         return shared if not own.has(digest) and shared.has(digest) else own
 
     def missing(self, digests: Iterable[str]) -> list[str]:
-        """Return those parts that are not here. The others stay for a while, even if nothing refers to them yet."""
+        """Return those chunks that are not here. The others stay for a while, even if nothing refers to them yet."""
         found = []
         for digest in dict.fromkeys(digests):
             try:
-                os.utime(self._part(digest))
+                os.utime(self._chunk(digest))
             except FileNotFoundError:
                 found.append(digest)
         return found
 
     def add(self, data: bytes, wanted: Collection[str] | None = None) -> str:
-        """Store a part and return its digest. With `wanted`, other parts are dropped, and the result is empty."""
+        """Store a chunk and return its digest. With `wanted`, other chunks are dropped, and the result is empty."""
         digest = digest_of(data)
         if wanted is not None and digest not in wanted:
             return ""
         self._keep({digest: data})
         return digest
 
-    def add_all(self, parts: Sequence[bytes]) -> list[str]:
-        """Store parts and return their digests. If the owner has no room for all, none is stored."""
-        digests = [digest_of(data) for data in parts]
-        self._keep(dict(zip(digests, parts, strict=True)))
+    def add_all(self, chunks: Sequence[bytes]) -> list[str]:
+        """Store chunks and return their digests. If the owner has no room for all, none is stored."""
+        digests = [digest_of(data) for data in chunks]
+        self._keep(dict(zip(digests, chunks, strict=True)))
         return digests
 
-    def _keep(self, parts: Mapping[str, bytes]) -> None:
-        if (size := max(map(len, parts.values()), default=0)) > PART_BYTES:
-            raise Refusal("part_too_large", f"a part has at most {PART_BYTES} bytes, not {size}")
-        new = {place: data for digest, data in parts.items() if not (place := self._part(digest)).exists()}
+    def _keep(self, chunks: Mapping[str, bytes]) -> None:
+        if (size := max(map(len, chunks.values()), default=0)) > BUNDLE_CHUNK_BYTES:
+            raise Refusal("part_too_large", f"a chunk has at most {BUNDLE_CHUNK_BYTES} bytes, not {size}")
+        new = {place: data for digest, data in chunks.items() if not (place := self._chunk(digest)).exists()}
         if new:
             self._count(sum(map(len, new.values())))
         for place, data in new.items():
@@ -124,9 +124,9 @@ class Store:
                 _write(file, data)
 
     def read(self, digest: str) -> bytes:
-        """Return a part; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
+        """Return a chunk; raise Absent if it is missing. A damaged one is deleted, so that it is fetched again."""
         leave_if_stopping()  # every long copy of files passes here
-        place = self._part(digest)
+        place = self._chunk(digest)
         try:
             data = place.read_bytes()
         except FileNotFoundError:
@@ -147,31 +147,31 @@ class Store:
         )
 
     def complete(self, digest: str) -> Bundle:
-        """Check that a bundle is here with all its parts, and keep it. Raise Absent or Unfit."""
+        """Check that a bundle is here with all its chunks, and keep it. Raise Absent or Unfit."""
         bundle = self.bundle(digest)
         names = {bytes.fromhex(name) for name in (digest, *bundle.list)}
-        for part, size in sized_parts(self.entries(digest)):
-            names.add(bytes.fromhex(part))
+        for chunk, size in sized_chunks(self.entries(digest)):
+            names.add(bytes.fromhex(chunk))
             try:
-                status = self._part(part).stat()
+                status = self._chunk(chunk).stat()
             except FileNotFoundError:
-                raise Absent(part) from None
+                raise Absent(chunk) from None
             if status.st_size != size:
-                self._part(part).unlink(missing_ok=True)
-                raise Absent(part)
+                self._chunk(chunk).unlink(missing_ok=True)
+                raise Absent(chunk)
         with written(self.place(digest) / INDEX) as file:
             _write(file, b"".join(sorted(names)))
         return bundle
 
     def verify(self, digest: str) -> None:
-        """Read all parts of a bundle; raise Absent for the first that is missing or damaged."""
-        for part, _ in sized_parts(self.entries(digest)):
-            self.read(part)
+        """Read all chunks of a bundle; raise Absent for the first that is missing or damaged."""
+        for chunk, _ in sized_chunks(self.entries(digest)):
+            self.read(chunk)
 
     def content(self, entry: Entry) -> Iterator[bytes]:
-        """Yield the content of a file; raise Absent if a part is missing."""
+        """Yield the content of a file; raise Absent if a chunk is missing."""
         if entry.within is None:
-            yield from map(self.read, entry.parts)
+            yield from map(self.read, entry.chunks)
             return
         digest, at = entry.within
         if self._shared[0] != digest:
@@ -195,23 +195,23 @@ class Store:
         return True
 
     def files_of(self, digest: str) -> list[Path]:
-        """Return the files that make up a bundle in this store; none if it is not here with all its parts."""
+        """Return the files that make up a bundle in this store; none if it is not here with all its chunks."""
         place = self.place(digest) / INDEX
         with _index(place) as index:
-            parts = [self._part(index[at : at + RAW].hex()) for at in range(0, len(index), RAW)]
-        return [*parts, place] if parts and all(part.exists() for part in parts) else []
+            chunks = [self._chunk(index[at : at + RAW].hex()) for at in range(0, len(index), RAW)]
+        return [*chunks, place] if chunks and all(chunk.exists() for chunk in chunks) else []
 
-    def holds(self, digest: str, part: str) -> bool:
-        """Say whether a part belongs to a complete bundle."""
+    def holds(self, digest: str, chunk: str) -> bool:
+        """Say whether a chunk belongs to a complete bundle."""
         with _index(self.place(digest) / INDEX) as index:
-            return _lists(index, part)
+            return _lists(index, chunk)
 
     def begin(self, volume: str, digest: str) -> None:
         """Note that a volume has the files of this bundle, as far as the workload does not change them."""
         with written(self._of_owner / "begun" / volume) as file:
             _write(file, digest.encode() + b"\n")
-            for part in self.bundle(digest).list:
-                _write(file, self.read(part))
+            for chunk in self.bundle(digest).list:
+                _write(file, self.read(chunk))
 
     def begun(self, volume: str) -> tuple[str, Iterator[Entry]]:
         """Return the digest and the entries with which a volume began; an empty text if that is unknown."""
@@ -230,32 +230,32 @@ class Store:
         names = sorted(self._bundles(), key=lambda name: -_asked_at(self.place(name) / INDEX))
         return [tree for name in names if (tree := self.place(name) / TREE).exists()]
 
-    def drop_parts(self, digest: str) -> None:
-        """Delete the parts of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
+    def drop_chunks(self, digest: str) -> None:
+        """Delete the chunks of a bundle that no other bundle has: a node that got it elsewhere needs only its tree."""
         with ExitStack() as stack:
             others = self._indexes(stack, but=digest)
             own = stack.enter_context(_index(self.place(digest) / INDEX))
             for at in range(0, len(own), RAW):
-                part = own[at : at + RAW].hex()
-                if not any(_lists(other, part) for other in others):
-                    self._part(part).unlink(missing_ok=True)
+                chunk = own[at : at + RAW].hex()
+                if not any(_lists(other, chunk) for other in others):
+                    self._chunk(chunk).unlink(missing_ok=True)
 
     def take(self, other: Path, digest: str) -> None:
-        """Get a complete bundle from the store in the folder `other`. Both then share the parts on the disk."""
+        """Get a complete bundle from the store in the folder `other`. Both then share the chunks on the disk."""
         store = Store(other)
         with _index(store.place(digest) / INDEX) as index:
             names = [index[at : at + RAW].hex() for at in range(0, len(index), RAW)]
-        for part in names:
-            place = self._part(part)
+        for chunk in names:
+            place = self._chunk(chunk)
             if not place.exists():
-                self._count(store._part(part).stat().st_size)
+                self._count(store._chunk(chunk).stat().st_size)
                 place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 with suppress(FileExistsError):
-                    place.hardlink_to(store._part(part))
+                    place.hardlink_to(store._chunk(chunk))
         self.complete(digest)
 
     def clean(self, used: Collection[str], older_s: float) -> None:
-        """Delete bundles and downloads that are not `used`, and parts of no bundle, if nobody asked for them lately.
+        """Delete bundles and downloads that are not `used`, and chunks of no bundle, if nobody asked for them lately.
 
         `older_s`: for how many seconds.
         """
@@ -291,11 +291,11 @@ class Store:
         except FileNotFoundError:
             return []
 
-    def _part(self, digest: str) -> Path:
+    def _chunk(self, digest: str) -> Path:
         return self.root.joinpath("parts", _named(digest)[:2], digest)
 
     def _count(self, size: int, *, anew: bool = False) -> None:
-        """Add to the size of all parts. Raise Refusal if the owner may not store more."""
+        """Add to the size of all chunks. Raise Refusal if the owner may not store more."""
         self.root.mkdir(mode=0o700, parents=True, exist_ok=True)
         file = os.open(self.root / "size", os.O_RDWR | os.O_CREAT, 0o600)
         try:
@@ -306,7 +306,7 @@ class Store:
                 most = NUMBERS.files_of_owner_max_bytes
                 raise Refusal(
                     "files_full",
-                    f"your files on this site have {held} bytes; with this part they have more than {most}",
+                    f"your files on this site have {held} bytes; with this chunk they have more than {most}",
                     status=413,
                     hint=f"delete the volume {FILES_VOLUME}, or wait until unused files are deleted",
                 )
@@ -322,7 +322,7 @@ def stores(home: Path) -> list[Path]:
 
 @contextmanager
 def _index(path: Path) -> Iterator[Index]:
-    """Give the sorted names of a bundle's parts; none if the bundle is not complete."""
+    """Give the sorted names of a bundle's chunks; none if the bundle is not complete."""
     try:
         file = path.open("rb")
     except FileNotFoundError:
@@ -332,8 +332,8 @@ def _index(path: Path) -> Iterator[Index]:
         yield names
 
 
-def _lists(index: Index, part: str) -> bool:
-    wanted, count = bytes.fromhex(part), len(index) // RAW
+def _lists(index: Index, chunk: str) -> bool:
+    wanted, count = bytes.fromhex(chunk), len(index) // RAW
     at = bisect_left(range(count), wanted, key=lambda number: index[number * RAW : (number + 1) * RAW])
     return at < count and index[at * RAW : (at + 1) * RAW] == wanted
 

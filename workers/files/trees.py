@@ -16,10 +16,10 @@ from pathlib import Path
 from deployments.files.rules.archives import dated, gathered
 from deployments.files.rules.bundle import digest_of, pieces
 from deployments.files.rules.entries import (
+    BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
     LINK,
-    PART_BYTES,
     Entry,
     changes,
     nanoseconds_of,
@@ -133,18 +133,18 @@ def update(store: Store, digest: str, destination: str, volume: str, inside: Ins
                 continue
             there = inside.read(f"{destination}/{text_of(entry.path)}") if entry.type == FILE else None
             found = None if there is None else tuple(map(digest_of, pieces(there)))
-            if found == (None if before is None else before.parts):
+            if found == (None if before is None else before.chunks):
                 yield entry
 
     return beginning(store, digest, destination, volume, inside, list(wanted()))
 
 
-def parts_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
-    """Yield guesses at the `wanted` parts of these entries, from the same paths in the tree of another bundle."""
+def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
+    """Yield guesses at the `wanted` chunks of these entries, from the same paths in the tree of another bundle."""
     shared, data = "", bytearray()
     for entry in entries:
         if entry.within is None:
-            if any(map(wanted, entry.parts)):
+            if any(map(wanted, entry.chunks)):
                 yield from _pieces(tree, entry)
         elif wanted(entry.within[0]):
             if entry.within[0] != shared:
@@ -159,7 +159,7 @@ def _pieces(tree: Path, entry: Entry) -> Iterator[bytes]:
     with suppress(OSError):
         if path.stat().st_size == entry.size:
             with path.open("rb") as file:
-                yield from iter(partial(file.read, PART_BYTES), b"")
+                yield from iter(partial(file.read, BUNDLE_CHUNK_BYTES), b"")
 
 
 def _date(path: Path, entry: Entry) -> None:

@@ -26,7 +26,7 @@ class GpuLook:
     uses: Sequence[GpuUse]
     by_process: Mapping[str, Mapping[int, int]] = field(default_factory=dict)
 
-    def shares(self, granted: Iterable[Gpu], processes: Iterable[int]) -> list[dict[str, Any]]:
+    def portions(self, granted: Iterable[Gpu], processes: Iterable[int]) -> list[dict[str, Any]]:
         """Return for each granted GPU how much of it is in use, and how much memory `processes` use."""
         known = {use.gpu.identity: use for use in self.uses}
         mine = set(processes)

@@ -183,7 +183,7 @@ def _wait(condition: Callable[[], bool], until: float) -> None:
 def bids_of(request: BidRequest, peer: Peer) -> None:
     """Ask one site directly; store its answer, or the reason why there is none."""
     try:
-        wanted = rounds.share_of_request(request, peer)
+        wanted = rounds.request_for(request, peer)
         if wanted is None:
             return
         left_s = rounds.time_left_s(request)

@@ -23,7 +23,7 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.archives import END, Broken, Sieve, stored
-from deployments.files.rules.entries import PART_BYTES, PATH_MAX
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
 from deployments.files.rules.results import Left, still_held
 from deployments.files.services import results_left, results_note
 from deployments.logs.rules.query import LogQuery
@@ -99,8 +99,10 @@ class OfSite:
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
         """Yield the parts in their order."""
         while offset < found.size:
-            ends = min(found.size, offset + NUMBERS.files_asks_at_once * PART_BYTES)
-            wanted = [(at, min(PART_BYTES, ends - at)) for at in range(offset, ends, PART_BYTES)]
+            ends = min(found.size, offset + NUMBERS.files_asks_at_once * BUNDLE_CHUNK_BYTES)
+            wanted = [
+                (at, min(BUNDLE_CHUNK_BYTES, ends - at)) for at in range(offset, ends, BUNDLE_CHUNK_BYTES)
+            ]
             for (_, size), said in zip(wanted, self._asks(wanted), strict=True):
                 data = base64.b64decode(str(said.get("Data") or ""))
                 if said.get("Version") != found.version or len(data) != size:
@@ -220,7 +222,7 @@ def _fetch(allocation: Allocation, source: Source) -> None:
     if not found.version:
         _give_up(folder, source, found)
         return
-    if found.size > NUMBERS.results_max_bytes + PART_BYTES:
+    if found.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
         said = (
             f"they have {show_bytes(found.size)}, and this site takes {show_bytes(NUMBERS.results_max_bytes)}"
         )

@@ -44,7 +44,7 @@ class Part:
     def __call__(
         self, holder: Callable[..., Holder] = lambda *_: ()
     ) -> Callable[[Callable[P, None]], Callable[P, None]]:
-        """Decorate the function of a task. `holder` gets its arguments, and says whose share of the part it takes."""
+        """Decorate the function of a task. `holder` gets its arguments, and says whose room in the part it takes."""
 
         def decorate(work: Callable[P, None]) -> Callable[P, None]:
             @functools.wraps(work)

@@ -28,7 +28,7 @@ UNREADY: Final = frozenset({STARTING, UNHEALTHY})
 # The member of an allocation's spec with the check that its image brings. The worker writes it at each start.
 IMAGE_CHECK: Final = "image_healthcheck"
 EXCERPT: Final = 80
-STARTING_SHARE: Final = 10.0  # while starting, checks may take at most this fraction (one tenth) of the time
+STARTING_DIVISOR: Final = 10.0  # while starting, checks may take at most a tenth of the time
 _NS: Final = 1e9
 
 
@@ -101,7 +101,7 @@ def next_at(health: Health, plan: Plan, *, asked_at: float, answered_at: float) 
     """
     pause = plan.interval_s
     if health.state == STARTING:
-        pause = min(pause, max(plan.starting_s, STARTING_SHARE * (answered_at - asked_at)))
+        pause = min(pause, max(plan.starting_s, STARTING_DIVISOR * (answered_at - asked_at)))
     return max(asked_at + pause, answered_at)
 
 

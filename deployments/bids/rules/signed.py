@@ -33,7 +33,7 @@ class Terms:
 
     `price`: `{amount, currency}` per hour.
     `load`: how busy the node is, 0 to 1.
-    `share`: the fraction of the node's free resources that is requested, 0 to 1.
+    `fraction`: how much of the node's free resources is requested, 0 to 1.
     `speed`: of one core, as a multiple of an ordinary core.
     `host`: the address of the public ports.
     `free`: what the node has for all of its bids together, by unit.
@@ -45,7 +45,7 @@ class Terms:
     price: Mapping[str, str] = field(default_factory=dict)
     load: float | None = None
     speed: float | None = None
-    share: float | None = None
+    fraction: float | None = None
     host: str = ""
     valid_until: datetime | None = None
     free: Mapping[str, int] = field(default_factory=dict)
@@ -59,7 +59,7 @@ class Terms:
             "Price": dict(self.price),
             "Load": _text(self.load),
             "Speed": _text(self.speed),
-            "Share": _text(self.share),
+            "Share": _text(self.fraction),
             "Host": self.host,
             "ValidUntil": self.valid_until.isoformat() if self.valid_until else "",
             "Free": {name: str(count) for name, count in sorted(self.free.items())},
@@ -76,7 +76,7 @@ class Terms:
             price={str(key): str(value)[:40] for key, value in dict(price).items()},
             load=_number(body.get("Load")),
             speed=_number(body.get("Speed")),
-            share=_number(body.get("Share")),
+            fraction=_number(body.get("Share")),
             host=str(body.get("Host") or "")[:255],
             valid_until=datetime.fromisoformat(until) if until else None,
             free=_amounts(body.get("Free")),

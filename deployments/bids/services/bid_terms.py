@@ -1,4 +1,4 @@
-"""The bid terms of this site's nodes: price, load, speed, and the share of the node that is requested."""
+"""The bid terms of this site's nodes: price, load, speed, and the fraction of the node that is requested."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from node.machine.services.capacity import UNITS, Spare
 from node.models import BenchmarkRun, Node
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.peers import told_addresses
-from node.selectors import busy_share, host_node
+from node.selectors import busy_fraction, host_node
 
 # Units of `Terms.free` besides cores, memory and disk.
 PORTS = "ports"
@@ -48,7 +48,7 @@ class Bidder:
             seconds=min(NUMBERS.bid_lifetime_s, lock_s(node) or NUMBERS.bid_lifetime_s)
         )
         self._rates = rates_of(node)
-        self._load = busy_share(node, now)
+        self._load = busy_fraction(node, now)
         self._speed = _speed(node)
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
@@ -71,7 +71,7 @@ class Bidder:
             price=self._rates.hour(needed).document() if self._rates else {},
             load=self._load,
             speed=self._speed,
-            share=share_of(needed, self._free),
+            fraction=fraction_of(needed, self._free),
             host=self._host,
             valid_until=self._until,
             free=free,
@@ -110,7 +110,7 @@ def port_units(ports: Iterable[int]) -> dict[str, int]:
     return {f"port {port}": 1 for port in ports}
 
 
-def share_of(needed: Resources, free: Resources) -> float | None:
+def fraction_of(needed: Resources, free: Resources) -> float | None:
     """Return the largest fraction of a free resource that `needed` takes, 0 to 1; None when nothing is free."""
     parts = [
         (needed.cpu_centicores, free.cpu_centicores),

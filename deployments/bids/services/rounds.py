@@ -197,7 +197,7 @@ def _lately(shares: QuerySet[Share]) -> QuerySet[Share]:
     return shares.exclude(problem={}).exclude(stop_asked_at__lte=since)
 
 
-def share_of_request(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
+def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
     """Return the bid request for one site, without ensemble nodes pinned to others; None if none remains."""
     ids = peer_keys(peer)
     listed = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]

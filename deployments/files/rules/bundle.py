@@ -1,10 +1,10 @@
 """A bundle: one file or folder that travels. Its digest names all of its content.
 
-The digest is the BLAKE3 hash of a small document, which lists the parts of the list of entries:
+The digest is the BLAKE3 hash of a small document, which lists the chunks of the list of entries:
 
     {"V1": {"type": "folder", "entries": 3, "bytes": 5, "list": ["a1b2.."]}}
 
-All of this consists of parts, like the files themselves. So one mechanism stores, checks and carries everything, and
+All of this consists of chunks, like the files themselves. So one mechanism stores, checks and carries everything, and
 no step needs the whole list in memory.
 """
 
@@ -18,9 +18,9 @@ from typing import Final
 from blake3 import blake3
 
 from deployments.files.rules.entries import (
+    BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
-    PART_BYTES,
     SIZE_MAX,
     Entry,
     Unfit,
@@ -28,7 +28,7 @@ from deployments.files.rules.entries import (
     is_digest,
 )
 
-# A request names at most so many parts. With their digests it stays far below 1 MiB.
+# A request names at most so many chunks. With their digests it stays far below 1 MiB.
 ASKED_MAX: Final = 4_000
 # The longest line: a file of 4 TiB.
 LINE_MAX: Final = 1 << 29
@@ -72,7 +72,7 @@ class Bundle:
         return found
 
     def read(self, read: Reads, *, most: int, most_bytes: int) -> Iterator[Entry]:
-        """Yield the entries, whose parts `read` returns; raise Unfit where they break a rule."""
+        """Yield the entries, whose chunks `read` returns; raise Unfit where they break a rule."""
         entries = (Entry.parse(line) for line in lines(map(read, self.list)))
         count = size = 0
         for entry in checked(entries, most=most, most_bytes=most_bytes):
@@ -85,30 +85,30 @@ class Bundle:
 
 
 def digest_of(data: bytes) -> str:
-    """Return the name of a part.
+    """Return the name of a chunk.
 
     Both ends of an upload hash every byte. SHA-256 is slower than the disk on processors without instructions for it.
     """
     return blake3(data).hexdigest()
 
 
-def pieces(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the same bytes in pieces of the size of a part; only the last one may be smaller."""
+def pieces(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the same bytes in pieces of the size of a chunk; only the last one may be smaller."""
     held = bytearray()
-    for chunk in chunks:
-        held += chunk
-        while len(held) >= PART_BYTES:
-            yield bytes(held[:PART_BYTES])
-            del held[:PART_BYTES]
+    for block in blocks:
+        held += block
+        while len(held) >= BUNDLE_CHUNK_BYTES:
+            yield bytes(held[:BUNDLE_CHUNK_BYTES])
+            del held[:BUNDLE_CHUNK_BYTES]
     if held:
         yield bytes(held)
 
 
-def lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the lines of a text that comes in chunks; raise Unfit if its end is missing."""
+def lines(blocks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines of a text that comes in blocks; raise Unfit if its end is missing."""
     held: list[bytes] = []
-    for chunk in chunks:
-        first, *more = chunk.split(b"\n")
+    for block in blocks:
+        first, *more = block.split(b"\n")
         held.append(first)
         for piece in more:
             yield b"".join(held)
@@ -119,35 +119,35 @@ def lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
         raise Unfit("the list of entries ends in the middle")
 
 
-def frame(part: bytes) -> bytes:
-    """Return what comes before a part in a body: its length in four bytes, the highest first."""
-    return len(part).to_bytes(4, "big")
+def frame(chunk: bytes) -> bytes:
+    """Return what comes before a chunk in a body: its length in four bytes, the highest first."""
+    return len(chunk).to_bytes(4, "big")
 
 
-def framed(parts: Iterable[bytes]) -> bytes:
-    """Return parts as one body."""
-    return b"".join(piece for part in parts for piece in (frame(part), part))
+def framed(chunks: Iterable[bytes]) -> bytes:
+    """Return chunks as one body."""
+    return b"".join(piece for chunk in chunks for piece in (frame(chunk), chunk))
 
 
 def unframed(body: bytes) -> list[bytes]:
-    """Return the parts of a body; raise Unfit if it ends in the middle."""
+    """Return the chunks of a body; raise Unfit if it ends in the middle."""
     found, at = [], 0
     while at < len(body):
         end = at + 4 + int.from_bytes(body[at : at + 4], "big")
         if end > len(body) or end < at + 4 or len(body) < at + 4:
-            raise Unfit("the body ends in the middle of a part")
+            raise Unfit("the body ends in the middle of a chunk")
         found.append(body[at + 4 : end])
         at = end
     return found
 
 
-def batches(parts: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
-    """Group parts, given with their sizes, so that the content of each group fits into one message."""
+def batches(chunks: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
+    """Group chunks, given with their sizes, so that the content of each group fits into one message."""
     group: list[str] = []
     size = 0
-    for digest, length in parts:
-        # Each part also costs a few bytes in the message.
-        if group and (size + length + 64 > PART_BYTES or len(group) >= ASKED_MAX):
+    for digest, length in chunks:
+        # Each chunk also costs a few bytes in the message.
+        if group and (size + length + 64 > BUNDLE_CHUNK_BYTES or len(group) >= ASKED_MAX):
             yield group
             group, size = [], 0
         group.append(digest)
@@ -156,13 +156,13 @@ def batches(parts: Iterable[tuple[str, int]]) -> Iterator[list[str]]:
         yield group
 
 
-def sized_parts(entries: Iterable[Entry]) -> Iterator[tuple[str, int]]:
-    """Yield the parts that hold the files of these entries, with their sizes."""
+def sized_chunks(entries: Iterable[Entry]) -> Iterator[tuple[str, int]]:
+    """Yield the chunks that hold the files of these entries, with their sizes."""
     shared, size = "", 0
     for entry in entries:
         if entry.within is None:
-            for number, digest in enumerate(entry.parts):
-                yield digest, min(PART_BYTES, entry.size - number * PART_BYTES)
+            for number, digest in enumerate(entry.chunks):
+                yield digest, min(BUNDLE_CHUNK_BYTES, entry.size - number * BUNDLE_CHUNK_BYTES)
             continue
         digest, at = entry.within
         if shared and digest != shared:

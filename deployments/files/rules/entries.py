@@ -5,7 +5,7 @@
     {"path": "v2", "type": "folder", "mode": 493}
     {"path": "v2/app.yml", "type": "file", "mode": 420, "size": 5, "parts": ["2cf24d.."], "in": ["9f86d0..", 120]}
 
-Small files share a part: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
+Small files share a chunk: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
 is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
 seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that.
 """
@@ -23,13 +23,13 @@ from capabilities.rules.refusal import Refusal
 
 FILE, FOLDER, LINK = "file", "folder", "link"
 ROOT: Final = b"."
-# With base64 and its envelope, a part fits into a message of 1 MiB. All sites must use the same size.
-PART_BYTES: Final = 524_288
+# With base64 and its envelope, a chunk fits into a message of 1 MiB. All sites must use the same size.
+BUNDLE_CHUNK_BYTES: Final = 524_288
 NAME_MAX, PATH_MAX = 255, 3_000
 MODE_MAX: Final = 0o777
 SIZE_MAX: Final = 1 << 50
-# Files up to this size may share a part.
-SMALL_BYTES: Final = PART_BYTES // 4
+# Files up to this size may share a chunk.
+SMALL_BYTES: Final = BUNDLE_CHUNK_BYTES // 4
 TIME: Final = re.compile(r"[0-9]{1,10}(\.[0-9]{1,9})?", re.ASCII)
 NS: Final = 10**9
 DIGEST: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
@@ -44,9 +44,9 @@ class Unfit(Refusal):
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A file, folder or link. `parts` has the digest of each part of a file, `to` the target of a link.
+    """A file, folder or link. `chunks` has the digest of each chunk of a file, `to` the target of a link.
 
-    `within`: the shared part that holds a small file, and where it begins. It says nothing about the file itself.
+    `within`: the shared chunk that holds a small file, and where it begins. It says nothing about the file itself.
     `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
     """
 
@@ -54,7 +54,7 @@ class Entry:
     type: str
     mode: int = 0
     size: int = 0
-    parts: tuple[str, ...] = ()
+    chunks: tuple[str, ...] = ()
     to: bytes = b""
     within: tuple[str, int] | None = field(default=None, compare=False)
     modified: str = ""
@@ -70,8 +70,8 @@ class Entry:
         found = f'{{"path":{quoted(text_of(self.path))},"type":"{self.type}"'
         found += f',"to":{quoted(text_of(self.to))}' if self.type == LINK else f',"mode":{self.mode}'
         if self.type == FILE:
-            parts = ",".join(f'"{part}"' for part in self.parts)
-            found += f',"size":{self.size},"parts":[{parts}]'
+            chunks = ",".join(f'"{chunk}"' for chunk in self.chunks)
+            found += f',"size":{self.size},"parts":[{chunks}]'
             if self.within:
                 found += f',"in":["{self.within[0]}",{self.within[1]}]'
         if self.modified:
@@ -89,7 +89,7 @@ class Entry:
                 type=kind,
                 mode=0 if kind == LINK else document["mode"],
                 size=document["size"] if kind == FILE else 0,
-                parts=tuple(document["parts"]) if kind == FILE else (),
+                chunks=tuple(document["parts"]) if kind == FILE else (),
                 to=_bytes_of(document["to"]) if kind == LINK else b"",
                 within=tuple(document["in"]) if "in" in document else None,
                 modified=document.get("modified", ""),
@@ -115,18 +115,18 @@ class Entry:
         if not _is_count(self.mode, MODE_MAX):
             raise Unfit(f"{shown(self.path)} has no valid mode")
         if self.type == FILE:
-            count = -(-self.size // PART_BYTES) if _is_count(self.size, SIZE_MAX) else -1
-            if len(self.parts) != count or not all(map(is_digest, self.parts)):
-                raise Unfit(f"the parts of {shown(self.path)} do not match its size")
+            count = -(-self.size // BUNDLE_CHUNK_BYTES) if _is_count(self.size, SIZE_MAX) else -1
+            if len(self.chunks) != count or not all(map(is_digest, self.chunks)):
+                raise Unfit(f"the chunks of {shown(self.path)} do not match its size")
         if self.within is not None and not self._is_within(*self.within):
-            raise Unfit(f"{shown(self.path)} lies in no shared part")
+            raise Unfit(f"{shown(self.path)} lies in no shared chunk")
 
     def _is_within(self, digest: object = None, at: object = None, *more: object) -> bool:
-        """Say whether a small file can lie in a shared part in this way."""
+        """Say whether a small file can lie in a shared chunk in this way."""
         return (
             0 < self.size <= SMALL_BYTES
             and is_digest(digest)
-            and _is_count(at, PART_BYTES - self.size)
+            and _is_count(at, BUNDLE_CHUNK_BYTES - self.size)
             and not more
         )
 

@@ -289,7 +289,7 @@ def traits_of(item: Priced, price: Decimal | None, peer: Peer | None, promises: 
         load=item.terms.load,
         speed=item.terms.speed,
         promises_kept=promises.kept,
-        share=item.terms.share,
+        fraction=item.terms.fraction,
         known=promises.known,
         free=item.terms.free or {},
     )

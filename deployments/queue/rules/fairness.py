@@ -1,7 +1,7 @@
 """Fair turns: whose deployment comes first in the queue.
 
-A group is a team, or a person whose deployments belong to no team. Each group has a share; what it has used counts half
-after a week, as in Slurm's fair-share. The group that has used the least for its share comes first. A deployment that
+A group is a team, or a person whose deployments belong to no team. Each has a weight; what it has used counts half
+after a week, as in Slurm's fair-share. The group that has used the least for its weight comes first. A deployment that
 gets a place counts at once as if it had run for an hour, so groups with equal use take turns.
 
 Within a team, the person who holds the least at the moment comes first. A person's own deployments keep the order of
@@ -22,8 +22,8 @@ from typing import Any, Final, NamedTuple
 from node.machine.rules.resources import Resources
 
 HALF_LIFE_S: Final = 7 * 86_400.0
-USUAL_SHARE: Final = 1.0
-SHARE_MAX: Final = 1_000.0
+USUAL_WEIGHT: Final = 1.0
+WEIGHT_MAX: Final = 1_000.0
 ARRIVAL: Final = "first come, first served"
 HOUR_S: Final = 3_600.0
 DEMANDS_KEPT: Final = 10_000
@@ -75,11 +75,11 @@ def demanded(text: str) -> tuple[Held, float | None]:
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """The name of a group, its share, and the hours for which it has used the whole site."""
+    """The name of a group, its weight, and the hours for which it has used the whole site."""
 
     name: str = ""
     used_h: float = 0.0
-    share: float = USUAL_SHARE
+    weight: float = USUAL_WEIGHT
 
 
 class Asking(NamedTuple):
@@ -125,23 +125,23 @@ def in_turn(
         waiting[one.group][one.person].append((place, one))
 
     def turns(key: Hashable) -> Iterator[tuple[float, int, str]]:
-        """Yield a group's deployments, each with what the group has used for its share before it."""
+        """Yield a group's deployments, each with what the group has used for its weight before it."""
         group = groups.get(key, Group())
         used = group.used_h
         for place, one in _in_group(waiting[key], (held or {}).get(key, {})):
-            yield used / group.share, place, one.key
+            yield used / group.weight, place, one.key
             used += one.part * min(HOUR_S, one.lasts_s or HOUR_S) / HOUR_S
 
     return [key for _, _, key in heapq.merge(*map(turns, waiting))]
 
 
-def used_of_share(groups: Mapping[Any, Group]) -> dict[Any, float]:
-    """Return how much of its share each group has used: 1 is exactly its share of what all have used."""
+def used_of_entitlement(groups: Mapping[Any, Group]) -> dict[Any, float]:
+    """Return how much of its entitlement each group has used: 1 is what its weight gives it of all use."""
     total = sum(group.used_h for group in groups.values())
-    shares = sum(group.share for group in groups.values())
+    weights = sum(group.weight for group in groups.values())
     if not total:
         return dict.fromkeys(groups, 0.0)
-    return {key: group.used_h / total / (group.share / shares) for key, group in groups.items()}
+    return {key: group.used_h / total / (group.weight / weights) for key, group in groups.items()}
 
 
 def why(group: Group, used: float) -> str:
@@ -149,7 +149,7 @@ def why(group: Group, used: float) -> str:
     if not used:
         return f"{group.name} has used nothing in the last weeks"
     if abs(used - 1) < EQUAL:
-        return f"{group.name} has used its share"
+        return f"{group.name} has used its entitlement"
     if used < 1:
-        return f"{group.name} has used {used:.0%} of its share".replace("%", " %")
-    return f"{group.name} has used {used:.1f} times its share".replace(".0 ", " ")
+        return f"{group.name} has used {used:.0%} of its entitlement".replace("%", " %")
+    return f"{group.name} has used {used:.1f} times its entitlement".replace(".0 ", " ")

@@ -1,4 +1,4 @@
-"""Whose turn it is, from what each group has used, and the shares that people set."""
+"""Whose turn it is, from what each group has used, and the weights that people set."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from deployments.queue.rules.fairness import (
     demanded,
     faded,
     in_turn,
-    used_of_share,
+    used_of_entitlement,
     why,
 )
 from deployments.rules import states
@@ -109,7 +109,7 @@ def order_of(node_id: UUID, also: Deployment | None = None) -> Order:
     groups = groups_of(whole, held, set(askers.values()))
     needs = {text: (demanded(text)[0].part_of(whole), demanded(text)[1]) for text in {row[3] for row in rows}}
     asking = [Asking(pk, askers[team, owner], owner, *needs[text]) for pk, team, owner, text in rows]
-    whys = {key: why(groups[key], used) for key, used in used_of_share(groups).items()}
+    whys = {key: why(groups[key], used) for key, used in used_of_entitlement(groups).items()}
     return Order(tuple(in_turn(asking, groups, held)), whys)
 
 
@@ -139,12 +139,12 @@ def held_now(whole: Held) -> dict[Key, dict[int, float]]:
 def groups_of(
     whole: Held, held: Mapping[Key, Mapping[int, float]], asked: Collection[Key] = ()
 ) -> dict[Key, Group]:
-    """Return all groups that have used this site in the last weeks, that have a share, or that are in `asked`.
+    """Return all groups that have used this site in the last weeks, that have a weight, or that are in `asked`.
 
     What is `held` now counts as if it had run for an hour longer, so that nobody goes first again before it is counted.
     """
     now = timezone.now()
-    shares: dict[Key, float] = {}
+    weights: dict[Key, float] = {}
     used: dict[Key, float] = {}
     names: dict[Key, str] = {}
     for row in QueueGroup.objects.select_related("team__organisation", "identity"):
@@ -153,7 +153,7 @@ def groups_of(
             row.cpu_held_ms / 36_000, row.ram_held_mib_s * MIB / 3_600, row.gpu_held_s / 3_600
         ).part_of(whole)
         age_s = (now - row.counted_to).total_seconds() if row.counted_to else 0.0
-        shares[key], used[key], names[key] = row.share, faded(before, age_s), str(row)
+        weights[key], used[key], names[key] = row.weight, faded(before, age_s), str(row)
     for key, people_of in held.items():
         used[key] = used.get(key, 0.0) + sum(people_of.values())
     unnamed = {*used, *asked} - set(names)
@@ -161,11 +161,11 @@ def groups_of(
     people = Identity.objects.in_bulk([person for _, person in unnamed if person])
     for team, person in unnamed:
         names[team, person] = str(teams.get(team) if team else people.get(person))
-    return {key: Group(names[key], used.get(key, 0.0), shares.get(key, 1.0)) for key in {*names}}
+    return {key: Group(names[key], used.get(key, 0.0), weights.get(key, 1.0)) for key in {*names}}
 
 
-def share_set(group: Team | Identity, share: float) -> QueueGroup:
-    """Set the share of a team or a person."""
+def weight_set(group: Team | Identity, weight: float) -> QueueGroup:
+    """Set the weight of a team or a person."""
     own = {"team": group} if isinstance(group, Team) else {"identity": group}
-    row, _ = QueueGroup.objects.update_or_create(**own, defaults={"share": share})
+    row, _ = QueueGroup.objects.update_or_create(**own, defaults={"weight": weight})
     return row

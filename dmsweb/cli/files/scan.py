@@ -1,7 +1,7 @@
 """Reads a file or folder of this machine as a bundle, in one pass and without holding it in memory.
 
-Small files that lie beside each other share a part. Where a shared part ends follows from the names of the files, so a
-new file changes only the part in which it lies.
+Small files that lie beside each other share a chunk. Where a shared chunk ends follows from the names of the files, so
+a new file changes only the chunk in which it lies.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import Bundle, digest_of
 from deployments.files.rules.entries import (
+    BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
     LINK,
-    PART_BYTES,
     ROOT,
     SMALL_BYTES,
     Entry,
@@ -32,11 +32,11 @@ from deployments.files.rules.entries import (
 )
 from deployments.files.rules.ignore import Ignored
 
-# On average so many small files share a part, unless it is full before.
+# On average so many small files share a chunk, unless it is full before.
 TOGETHER: Final = 64
-# Entries wait until the part of the small files among them is complete.
+# Entries wait until the chunk of the small files among them is complete.
 WAITING_MAX: Final = 1_000
-# Gets the name and the content of each part.
+# Gets the name and the content of each chunk.
 Sink = Callable[[str, bytes], object]
 Found = tuple[Entry, bytes]
 
@@ -63,7 +63,7 @@ def scan(
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
 ) -> Scanned:
-    """Read a file or folder, and give all its parts to `sink`. Raise Refusal if it cannot be read, or is too large.
+    """Read a file or folder, and give all its chunks to `sink`. Raise Refusal if it cannot be read, or is too large.
 
     With `dated`, the files keep their times, which then count for the digest.
     """
@@ -81,13 +81,13 @@ def scan(
         for entry in checked(reader.entries(), most=NUMBERS.files_max_count, most_bytes=most_bytes):
             listed += entry.line()
             count, size = count + 1, size + entry.size
-            while len(listed) >= PART_BYTES:
-                write(PART_BYTES)
+            while len(listed) >= BUNDLE_CHUNK_BYTES:
+                write(BUNDLE_CHUNK_BYTES)
     except OSError as error:
         named = shown(os.fsencode(error.filename)) if error.filename else path
         raise Refusal("unreadable_file", f"{named}: {error.strerror}") from None
     if listed:
-        write(PART_BYTES)
+        write(BUNDLE_CHUNK_BYTES)
     bundle = Bundle(FOLDER if path.is_dir() else FILE, count, size, tuple(names))
     sink(bundle.digest, bundle.document())
     return Scanned(path, bundle, reader.left_out)
@@ -104,12 +104,12 @@ class Reader:
         self._ignored = ignored
 
     def entries(self) -> Iterator[Entry]:
-        """Yield the entries in the order of their paths. The parts of each have reached the sink by then."""
+        """Yield the entries in the order of their paths. The chunks of each have reached the sink by then."""
         waiting: list[Found] = []
         size = 0
         for found in self._found():
             entry, content = found
-            if size + len(content) > PART_BYTES:
+            if size + len(content) > BUNDLE_CHUNK_BYTES:
                 yield from self._shared(waiting)
                 waiting, size = [], 0
             if not content and not waiting:
@@ -123,7 +123,7 @@ class Reader:
         yield from self._shared(waiting)
 
     def _shared(self, waiting: list[Found]) -> Iterator[Entry]:
-        """Yield the entries, whose small files now share a part."""
+        """Yield the entries, whose small files now share a chunk."""
         data = b"".join(content for _, content in waiting)
         if not data:
             return
@@ -184,20 +184,20 @@ class Reader:
             data = file.read(SMALL_BYTES + 1) or b""
             if len(data) <= SMALL_BYTES:
                 return self._entry(path, FILE, status, len(data), (digest_of(data),) if data else ()), data
-            parts, size = list[str](), 0
+            chunks, size = list[str](), 0
             while data:
-                while len(data) < PART_BYTES and (more := file.read(PART_BYTES - len(data))):
+                while len(data) < BUNDLE_CHUNK_BYTES and (more := file.read(BUNDLE_CHUNK_BYTES - len(data))):
                     data += more
-                parts.append(digest_of(data))
-                self._sink(parts[-1], data)
+                chunks.append(digest_of(data))
+                self._sink(chunks[-1], data)
                 size += len(data)
-                data = file.read(PART_BYTES) or b""
-        return self._entry(path, FILE, status, size, tuple(parts)), b""
+                data = file.read(BUNDLE_CHUNK_BYTES) or b""
+        return self._entry(path, FILE, status, size, tuple(chunks)), b""
 
     def _entry(
-        self, path: bytes, kind: str, status: os.stat_result, size: int = 0, parts: tuple[str, ...] = ()
+        self, path: bytes, kind: str, status: os.stat_result, size: int = 0, chunks: tuple[str, ...] = ()
     ) -> Entry:
-        return Entry(path, kind, status.st_mode & 0o777, size, parts, modified=self._time(status))
+        return Entry(path, kind, status.st_mode & 0o777, size, chunks, modified=self._time(status))
 
     def _time(self, status: os.stat_result) -> str:
         return time_of(status.st_mtime_ns) if self._dated else ""

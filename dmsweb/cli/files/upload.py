@@ -1,4 +1,4 @@
-"""Uploads files in parts. It asks first which ones the site has, so it continues where an earlier upload ended."""
+"""Uploads files in chunks. It asks first which ones the site has, so it continues where an earlier upload ended."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from dmsweb.cli.files.scan import Scanned, scan
 
 FILES = "/dms/node/deployment/files"
 AT_ONCE = 3
-# The parts of one request. As much waits in memory for each request, and for as many that follow.
+# The chunks of one request. As much waits in memory for each request, and for as many that follow.
 GROUP_BYTES = 16 * MIB
 # So many groups at most are sent in vain when the site has them after all.
 UNASKED_MAX = 3
@@ -55,7 +55,7 @@ def upload(
 
 
 class Sender:
-    """Sends the parts that the site lacks, with several requests at a time."""
+    """Sends the chunks that the site lacks, with several requests at a time."""
 
     def __init__(self, session: Session, progress: Progress) -> None:
         self.sent = 0
@@ -69,7 +69,7 @@ class Sender:
         self._running: deque[Future[int]] = deque()
 
     def __enter__(self) -> None:
-        """Begin a block, at whose end all parts have been sent."""
+        """Begin a block, at whose end all chunks have been sent."""
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
@@ -81,7 +81,7 @@ class Sender:
             self._threads.shutdown(cancel_futures=True)
 
     def take(self, digest: str, data: bytes) -> None:
-        """Send a part, unless the site has it."""
+        """Send a chunk, unless the site has it."""
         if digest not in self._held:
             self._held[digest] = data
             self._size += len(data)
@@ -99,7 +99,7 @@ class Sender:
         self.sent += self._running.popleft().result()
 
     def _missing(self, group: dict[str, bytes]) -> list[str]:
-        """Return the parts to send. While the site has none of them, it is asked less and less often."""
+        """Return the chunks to send. While the site has none of them, it is asked less and less often."""
         if self._unasked:
             self._unasked -= 1
             return list(group)

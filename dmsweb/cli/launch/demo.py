@@ -25,7 +25,7 @@ from dmsweb.launch.listen import listening
 from dmsweb.launch.report import StartFault
 
 EXAMPLES = ROOT / "examples"
-SHARE_OF_MEMORY = 4
+MEMORY_DIVISOR = 4
 DISK = "2GiB"
 FACTS_TIMEOUT_S = 30.0
 RUN_TIMEOUT_S = 180.0
@@ -116,7 +116,7 @@ def _executor(
 
 def _run(session: Session, executor: str, say: Callable[[str], None]) -> dict[str, Any]:
     if not session.call("/dms/node/onboarding/status", {})["onboarded"]:
-        ram = int(session.call("/dms/node/hardware/spec", {})["Resources"]["ram"]["size"]) // SHARE_OF_MEMORY
+        ram = int(session.call("/dms/node/hardware/spec", {})["Resources"]["ram"]["size"]) // MEMORY_DIVISOR
         say(f"onboarding: 1 core, {ram / (1 << 30):.1f} GiB of memory, {DISK} of disk")
         offer = {"cpu": {"cores": 1}, "ram": {"size": f"{ram >> 20}MiB"}, "disk": {"size": DISK}}
         session.call(

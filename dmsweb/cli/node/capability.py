@@ -15,6 +15,7 @@ from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
 from node.capability.rules.benchmark import NAMES, shown
 from node.capability.rules.money import RATES_HINT, Rates, Unclear
+from node.capability.rules.preferences import STORED_AS
 
 POLL_S = 0.3
 WAIT_S = 120.0
@@ -107,7 +108,7 @@ def _price(text: str) -> dict[str, str]:
     "settings",
     multiple=True,
     metavar="NAME=JSON",
-    help="Set a preference, such as owner_share=50. An empty value removes it. May be repeated.",
+    help="Set a preference, such as owner_percent=50. An empty value removes it. May be repeated.",
 )
 @click.option("--clear", is_flag=True, help="Remove every preference that --set does not name.")
 @on_node
@@ -133,8 +134,13 @@ def _setting(text: str) -> tuple[str, Any]:
 
 
 def _preferences(out: Output, answer: dict[str, Any]) -> None:
+    written = {stored: name for name, stored in STORED_AS.items()}
     rows = [
-        [name, json.dumps(answer["Preferences"][name]) if name in answer["Preferences"] else "-", title]
+        [
+            written.get(name, name),
+            json.dumps(answer["Preferences"][name]) if name in answer["Preferences"] else "-",
+            title,
+        ]
         for name, title in answer["Known"].items()
     ]
     out.table(table(["preference", "set to", "meaning"], rows))

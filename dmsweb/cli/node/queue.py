@@ -1,4 +1,4 @@
-"""`queue`: shows who waits in which order and why, and sets shares."""
+"""`queue`: shows who waits in which order and why, and sets weights."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from dmsweb.cli.common.session import Session, verb
 
 @verb(
     "queue",
-    help="Show who waits in the queue, in which order and why. With NAME and SHARE, set how much a team or person may "
+    help="Show who waits in the queue, in which order and why. With NAME and WEIGHT, set how much a team or person may "
     "use compared with others.",
 )
 @click.argument("name", default="")
-@click.argument("share", type=float, required=False)
-def queue(session: Session, name: str, share: float | None) -> None:
+@click.argument("weight", type=float, required=False)
+def queue(session: Session, name: str, weight: float | None) -> None:
     """Invoke /dms/node/queue/list or /dms/node/queue/share."""
-    if bool(name) != (share is not None):
-        raise click.UsageError("to set a share, give a name and a number: queue lab/vision 2")
+    if bool(name) != (weight is not None):
+        raise click.UsageError("to set a weight, give a name and a number: queue lab/vision 2")
     if name:
-        answer = session.call("/dms/node/queue/share", {"Name": name, "Share": share})
-        session.show(answer, lambda out: out.line(f"the share of {answer['Name']} is {answer['Share']:g}"))
+        answer = session.call("/dms/node/queue/share", {"Name": name, "Share": weight})
+        session.show(answer, lambda out: out.line(f"the weight of {answer['Name']} is {answer['Share']:g}"))
         return
     answer = session.call("/dms/node/queue/list", {})
 
@@ -42,6 +42,6 @@ def queue(session: Session, name: str, share: float | None) -> None:
             out.line("nobody waits")
         groups = [[one["Name"], f"{one['Share']:g}", f"{one['UsedOfShare']:.0%}"] for one in answer["Groups"]]
         if groups:
-            out.table(table(["team or person", "share", "used of it"], groups))
+            out.table(table(["team or person", "weight", "entitlement used"], groups))
 
     session.show(answer, people)

@@ -32,7 +32,7 @@ class Traits:
 
     `price`: per hour, in the currency of the comparison.
     `load`, `promises_kept`, `known`: 0 to 1.
-    `share`: the fraction of the node's free resources that is needed, 0 to 1.
+    `fraction`: how much of the node's free resources is needed, 0 to 1.
     `speed`: of one core, as a multiple of an ordinary core.
     `free`: the amounts that it can still promise, by unit.
     """
@@ -42,7 +42,7 @@ class Traits:
     load: float | None = None
     speed: float | None = None
     promises_kept: float | None = None
-    share: float | None = None
+    fraction: float | None = None
     known: float | None = None
     free: Mapping[str, int] = field(default_factory=dict)
 
@@ -196,11 +196,11 @@ class Promises(Preference):
 class Balance(Preference):
     """Leaving more free is better."""
 
-    name, about = "balance", "the share of its free resources that is needed"
+    name, about = "balance", "the fraction of its free resources that is needed"
 
     def burden(self, job: Job, node: Traits) -> float | None:
-        """Return that share."""
-        return node.share
+        """Return that fraction."""
+        return node.fraction
 
 
 class Known(Preference):

@@ -111,7 +111,7 @@ class Rates:
         return {"amount": parts.pop("amount"), "currency": self.currency} | parts
 
     def hour(self, needed: Resources) -> Money:
-        """Return the sum for an hour of these resources. A share of a GPU counts as one.
+        """Return the sum for an hour of these resources. A portion of a GPU counts as one.
 
         It is rounded up, so that a tiny sum does not become free.
         """

@@ -66,6 +66,8 @@ class Policy:
 
 
 POLICIES: dict[str, Policy] = {}
+# Names that people write, with the former ones under which rows, answers and other sites still know these policies.
+STORED_AS = {"owner_percent": "owner_share"}
 
 
 def register(policy: Policy) -> Policy:
@@ -129,13 +131,13 @@ def _judge_executors(allowed: list[str], facts: Facts) -> Iterable[Reason]:
         )
 
 
-def _read_share(value: Any) -> float:
+def _read_percent(value: Any) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 < value <= 100:
         raise Unclear("write a percentage above 0, at most 100")
     return float(value)
 
 
-def _judge_share(percent: float, facts: Facts) -> Iterable[Reason]:
+def _judge_percent(percent: float, facts: Facts) -> Iterable[Reason]:
     wanted = add(facts.held, facts.needed)
     for name, member, show in (
         ("cpu", "cpu_centicores", show_cores),
@@ -368,7 +370,7 @@ def _judge_nothing(_: Any, __: Facts) -> Iterable[Reason]:
 
 # Release 0.1 gives these sentences as data, and programs compare them.
 register(Policy("executors", "executors that may be used", _read_executors, _judge_executors))
-register(Policy("owner_share", "the most one owner may hold, in percent", _read_share, _judge_share))
+register(Policy("owner_share", "the most one owner may hold, in percent", _read_percent, _judge_percent))
 register(Policy("min_price", "the lowest price for an hour", _read_price, _judge_price))
 register(Policy("owners", "owners whose work is run, or not", _read_owners, _judge_owners))
 register(Policy("opening_hours", "when new work is taken", _read_hours, _judge_hours, passing=True))

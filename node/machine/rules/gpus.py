@@ -25,7 +25,7 @@ _PCI = re.compile(r"(?:([0-9a-f]{1,8}):)?([0-9a-f]{2}:[0-9a-f]{2}\.[0-7])")
 
 @dataclass(frozen=True, slots=True)
 class Gpu:
-    """A GPU, a share of one, or a demand for one. `vram_bytes` 0 in a demand: the whole GPU. `unified`: its VRAM is
+    """A GPU, a portion of one, or a demand for one. `vram_bytes` 0 in a demand: the whole GPU. `unified`: its VRAM is
     memory of the machine."""
 
     index: int | None = None
@@ -117,8 +117,8 @@ def pci_name(text: str) -> str:
 
 
 def shared_bytes(wanted: Sequence[Gpu], given: Sequence[Gpu]) -> int:
-    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs. `given`: their shares."""
-    return sum(demand.vram_bytes for demand, share in zip(wanted, given, strict=False) if share.unified)
+    """Return how much of the machine's memory the demands take by the VRAM of unified GPUs. `given`: their portions."""
+    return sum(demand.vram_bytes for demand, portion in zip(wanted, given, strict=False) if portion.unified)
 
 
 def vendor_name(text: str) -> str:
@@ -134,16 +134,16 @@ def vendor_name(text: str) -> str:
 def add_gpus(left: Sequence[Gpu], right: Sequence[Gpu]) -> tuple[Gpu, ...]:
     """Return the sum of two lists. VRAM of the same GPU is added; demands for any GPU or for a whole one stay
     separate."""
-    shares: dict[tuple[str, ...], Gpu] = {}
+    portions: dict[tuple[str, ...], Gpu] = {}
     apart: list[Gpu] = []
     for gpu in sorted((*left, *right), key=Gpu.sort_key):
         if not gpu.identity or not gpu.vram_bytes:
             apart.append(gpu)
-        elif (known := shares.get(gpu.identity)) is not None:
-            shares[gpu.identity] = replace(known, vram_bytes=known.vram_bytes + gpu.vram_bytes)
+        elif (known := portions.get(gpu.identity)) is not None:
+            portions[gpu.identity] = replace(known, vram_bytes=known.vram_bytes + gpu.vram_bytes)
         else:
-            shares[gpu.identity] = gpu
-    return ordered((*shares.values(), *apart))
+            portions[gpu.identity] = gpu
+    return ordered((*portions.values(), *apart))
 
 
 def subtract_gpus(
@@ -151,7 +151,7 @@ def subtract_gpus(
 ) -> tuple[tuple[Gpu, ...], tuple[Reason, ...]]:
     """Subtract `right` from `left`. Return the rest, and a reason for each part that is missing.
 
-    Exact matches are taken first, then shares of the same GPU, then any GPU of the demanded kind.
+    Exact matches are taken first, then portions of the same GPU, then any GPU of the demanded kind.
     """
     have = list(left)
     open_demands: list[Gpu] = []
@@ -173,9 +173,9 @@ def subtract_gpus(
             have.remove(holder)
             have.extend(_rest(holder, gpu.vram_bytes))
     chosen, reasons = match_gpus(by_kind, have, total)
-    for share, holder in chosen:
+    for portion, holder in chosen:
         have.remove(holder)
-        have.extend(_rest(holder, share.vram_bytes))
+        have.extend(_rest(holder, portion.vram_bytes))
     return ordered(have), reasons
 
 
@@ -187,7 +187,7 @@ def _rest(holder: Gpu, taken_bytes: int) -> list[Gpu]:
 def match_gpus(
     wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = ()
 ) -> tuple[list[tuple[Gpu, Gpu]], tuple[Reason, ...]]:
-    """Give each demand a GPU of its own; return (share, free GPU it is cut from) in the order of `wanted`.
+    """Give each demand a GPU of its own; return (portion, free GPU it is cut from) in the order of `wanted`.
 
     `total`: the GPUs when nobody uses them. A demand for a whole GPU gets one only when all its VRAM is free.
 
@@ -216,7 +216,7 @@ def match_gpus(
                 return True
         return False
 
-    # Whole GPUs and large shares first: a smaller demand never pushes a larger one out.
+    # Whole GPUs and large portions first: a smaller demand never pushes a larger one out.
     order = sorted(range(len(wanted)), key=lambda i: (wanted[i].vram_bytes != 0, -wanted[i].vram_bytes, i))
     missing = [demand for demand in order if not place(demand, set())]
     slots = {demand: slot for slot, demand in taken.items()}

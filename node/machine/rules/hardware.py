@@ -114,7 +114,7 @@ class Usage:
 
     @property
     def cpu_used_centicores(self) -> int:
-        """Cores in use: the busy share of all cores."""
+        """Cores in use: the busy fraction of all cores."""
         return round(self.cpu_centicores * min(100.0, max(0.0, self.cpu_percent)) / 100)
 
     def used(self) -> Resources:

@@ -133,9 +133,10 @@ def decide(
     for item in items:
         traits = compare(view.onboarded, replace(NOTHING, traits=item.resources.traits))
         reasons.update(dict.fromkeys(traits.reasons))
-    shares, missing = _share_gpus(view, items, headroom)
+    portions, missing = _portion_gpus(view, items, headroom)
     given = {
-        item.allocation_id: _with_shares(item.resources, shares.get(item.allocation_id, ())) for item in items
+        item.allocation_id: _with_portions(item.resources, portions.get(item.allocation_id, ()))
+        for item in items
     }
     total = sum_of([replace(amount, gpus=()) for amount in given.values()])
     reasons.update(dict.fromkeys(_beside_data(gap, view) for gap in quantity_gaps(view.free, total)))
@@ -146,9 +147,9 @@ def decide(
     return given
 
 
-def _with_shares(need: Resources, shares: tuple[Gpu, ...]) -> Resources:
+def _with_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:
     """Return the need with these GPUs. The VRAM of unified ones is memory of the machine, and counts as such."""
-    return replace(need, gpus=shares, ram_bytes=need.ram_bytes + shared_bytes(need.gpus, shares))
+    return replace(need, gpus=portions, ram_bytes=need.ram_bytes + shared_bytes(need.gpus, portions))
 
 
 def gaps(view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom = UNKNOWN) -> tuple[Reason, ...]:
@@ -232,15 +233,15 @@ def set_aside(
     ram_bytes = want.ram_bytes
     gpus, vram = view.free.gpus, dict(headroom.gpu_vram_bytes)
     if any(item.resources.gpus for item in items):
-        shares, missing = _share_gpus(view, items, headroom)
-        taken = sum_of([Resources(gpus=share) for share in shares.values()])
+        portions, missing = _portion_gpus(view, items, headroom)
+        taken = sum_of([Resources(gpus=portion) for portion in portions.values()])
         ram_bytes += sum(
-            shared_bytes(item.resources.gpus, shares.get(item.allocation_id, ())) for item in items
+            shared_bytes(item.resources.gpus, portions.get(item.allocation_id, ())) for item in items
         )
         gpus = () if missing else subtract(Resources(gpus=gpus), taken, view.onboarded.gpus).gpus
-        for share in taken.gpus:
-            if share.identity in vram:
-                vram[share.identity] = max(0, vram[share.identity] - share.vram_bytes)
+        for portion in taken.gpus:
+            if portion.identity in vram:
+                vram[portion.identity] = max(0, vram[portion.identity] - portion.vram_bytes)
     free = Resources(
         max(0, view.free.cpu_centicores - want.cpu_centicores),
         max(0, view.free.ram_bytes - ram_bytes),
@@ -260,7 +261,7 @@ def set_aside(
     )
 
 
-def _share_gpus(
+def _portion_gpus(
     view: LedgerView, items: Sequence[LedgerItem], headroom: Headroom
 ) -> tuple[dict[str, tuple[Gpu, ...]], tuple[Reason, ...]]:
     """Choose GPUs for every item in the given order; if that fails, for the most demanding items first."""
@@ -268,18 +269,18 @@ def _share_gpus(
     missing: tuple[Reason, ...] = ()
     for order in (items, by_need):
         free = [_usable(gpu, headroom) for gpu in view.free.gpus]
-        shares: dict[str, tuple[Gpu, ...]] = {}
+        portions: dict[str, tuple[Gpu, ...]] = {}
         missing = ()
         for item in order:
             pairs, gaps = match_gpus(item.resources.gpus, free, view.onboarded.gpus)
             missing += gaps
-            shares[item.allocation_id] = tuple(share for share, _ in pairs)
-            for share, holder in pairs:
+            portions[item.allocation_id] = tuple(portion for portion, _ in pairs)
+            for portion, holder in pairs:
                 free.remove(holder)
-                if holder.vram_bytes > share.vram_bytes:
-                    free.append(replace(holder, vram_bytes=holder.vram_bytes - share.vram_bytes))
+                if holder.vram_bytes > portion.vram_bytes:
+                    free.append(replace(holder, vram_bytes=holder.vram_bytes - portion.vram_bytes))
         if not missing:
-            return shares, ()
+            return portions, ()
     return {}, missing
 
 
@@ -311,7 +312,7 @@ def same_demand(line: Resources, ports: Sequence[int], asked: LedgerItem) -> boo
     """Say whether a line and its ports (static ones first) match the demand `asked`, which then was only sent
     again."""
     quantities = ("cpu_centicores", "ram_bytes", "disk_bytes")
-    granted = _with_shares(asked.resources, line.gpus)
+    granted = _with_portions(asked.resources, line.gpus)
     if any(getattr(line, name) != getattr(granted, name) for name in quantities):
         return False
     static = len(asked.static_ports)

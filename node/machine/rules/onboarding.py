@@ -17,7 +17,7 @@ from node.machine.rules.ledger import Headroom, machine_gaps
 from node.machine.rules.quantities import parse_bytes, parse_centicores, show_bytes, show_cores
 from node.machine.rules.resources import Resources, Shortage, subtract
 
-# People write VRAM in GiB with two decimals. What this rounding adds to the highest share is taken off again.
+# People write VRAM in GiB with two decimals. What this rounding adds to the upper bound is taken off again.
 VRAM_ROUNDING_BYTES = (1 << 30) // 100
 
 
@@ -30,14 +30,14 @@ class Limits:
     max_percent: int = 90
     min_disk_bytes: int = 1 << 30
 
-    def share(self, total: int) -> tuple[int, int]:
+    def bounds(self, total: int) -> tuple[int, int]:
         """Return the lowest and the highest amount of `total` that may be offered."""
         return -(-total * self.min_percent // 100), total * self.max_percent // 100
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """The amounts that an owner asks to offer. `gpus` None: every GPU of the machine at the highest share."""
+    """The amounts that an owner asks to offer. `gpus` None: every GPU of the machine at the upper bound."""
 
     cpu_centicores: int
     ram_bytes: int
@@ -154,13 +154,13 @@ def _out_of_limits(
         reasons.append(Reason("capacity", message, path, needed=show(value), available=available, hint=hint))
 
     interval("cpu.cores", amount.cpu_centicores, limits.min_centicores, facts.cpu_centicores, show_cores)
-    interval("ram.size", amount.ram_bytes, *limits.share(facts.ram_bytes), show_bytes)
+    interval("ram.size", amount.ram_bytes, *limits.bounds(facts.ram_bytes), show_bytes)
     disk_most = disk_free_bytes * limits.max_percent // 100
     interval("disk.size", amount.disk_bytes, limits.min_disk_bytes, disk_most, show_bytes)
     machine = {gpu.identity: gpu for gpu in facts.gpus}
     for gpu in amount.gpus:
         total = machine[gpu.identity].vram_bytes
-        interval(f"gpus.{gpu.index}.vram", gpu.vram_bytes, *limits.share(total), show_bytes)
+        interval(f"gpus.{gpu.index}.vram", gpu.vram_bytes, *limits.bounds(total), show_bytes)
     return tuple(reasons)
 
 
@@ -205,7 +205,7 @@ def _gpu_of_document(item: Mapping[str, Any]) -> Gpu:
 
 
 def _of_machine(wanted: Sequence[Gpu], facts: HardwareFacts) -> tuple[Gpu, ...]:
-    """Return the machine's GPUs that `wanted` names, each with the VRAM asked for (0: the highest share)."""
+    """Return the machine's GPUs that `wanted` names, each with the VRAM asked for (0: the upper bound)."""
     known = ", ".join(f"{gpu.index} ({gpu.model})" for gpu in facts.gpus) or "none"
     chosen: dict[tuple[str, ...], Gpu] = {}
     for gpu in wanted:
@@ -219,12 +219,12 @@ def _of_machine(wanted: Sequence[Gpu], facts: HardwareFacts) -> tuple[Gpu, ...]:
 
 
 def _at_highest(gpus: Sequence[Gpu], limits: Limits) -> tuple[Gpu, ...]:
-    return tuple(replace(gpu, vram_bytes=limits.share(gpu.vram_bytes)[1]) for gpu in gpus)
+    return tuple(replace(gpu, vram_bytes=limits.bounds(gpu.vram_bytes)[1]) for gpu in gpus)
 
 
 def _clamped(gpu: Gpu, facts: HardwareFacts, limits: Limits) -> Gpu:
     machine = next(other for other in facts.gpus if other.identity == gpu.identity)
-    most = limits.share(machine.vram_bytes)[1]
+    most = limits.bounds(machine.vram_bytes)[1]
     rounded = most < gpu.vram_bytes <= most + VRAM_ROUNDING_BYTES
     return replace(gpu, vram_bytes=most) if rounded or not gpu.vram_bytes else gpu
 

@@ -211,12 +211,12 @@ def subtract(left: Resources, right: Resources, total: Sequence[Gpu] = ()) -> Re
 
 
 def assign_gpus(wanted: Sequence[Gpu], free: Sequence[Gpu], total: Sequence[Gpu] = ()) -> tuple[Gpu, ...]:
-    """Return the share that each demand gets, in the order of `wanted`. Raise Shortage with the demands that get
+    """Return the portion that each demand gets, in the order of `wanted`. Raise Shortage with the demands that get
     none."""
     pairs, missing = match_gpus(wanted, free, total)
     if missing:
         raise Shortage(missing)
-    return tuple(share for share, _ in pairs)
+    return tuple(portion for portion, _ in pairs)
 
 
 class Verdict(StrEnum):

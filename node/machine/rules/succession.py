@@ -128,7 +128,7 @@ class Account:
 def excess(amount: Resources, other: Resources) -> Resources:
     """Return for each resource how much more `amount` has than `other`. GPUs are granted ones, not demands."""
     vram = {gpu.identity: gpu.vram_bytes for gpu in other.gpus if _divisible(gpu)}
-    shares = [
+    portions = [
         replace(gpu, vram_bytes=more)
         for gpu in amount.gpus
         if _divisible(gpu) and (more := gpu.vram_bytes - vram.get(gpu.identity, 0)) > 0
@@ -138,7 +138,7 @@ def excess(amount: Resources, other: Resources) -> Resources:
         max(0, amount.cpu_centicores - other.cpu_centicores),
         max(0, amount.ram_bytes - other.ram_bytes),
         max(0, amount.disk_bytes - other.disk_bytes),
-        (*shares, *whole.elements()),
+        (*portions, *whole.elements()),
     )
 
 

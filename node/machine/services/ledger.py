@@ -212,9 +212,9 @@ def _grant(
     expires_at: datetime,
 ) -> dict[str, Granted]:
     reasons: list[Reason] = []
-    shares: dict[str, Resources] = {}
+    amounts: dict[str, Resources] = {}
     try:
-        shares = rules.decide(free.view, items, free.headroom)
+        amounts = rules.decide(free.view, items, free.headroom)
     except Shortage as shortage:
         reasons += shortage.reasons
     ports: dict[str, list[int]] = {item.allocation_id: [] for item in items}
@@ -245,10 +245,10 @@ def _grant(
             owner=owner,
             deployment_id=deployment_id,
             allocation_id=item.allocation_id,
-            cpu_centicores=shares[item.allocation_id].cpu_centicores,
-            ram_bytes=shares[item.allocation_id].ram_bytes,
-            disk_bytes=shares[item.allocation_id].disk_bytes,
-            gpus=[gpu.document() for gpu in shares[item.allocation_id].gpus],
+            cpu_centicores=amounts[item.allocation_id].cpu_centicores,
+            ram_bytes=amounts[item.allocation_id].ram_bytes,
+            disk_bytes=amounts[item.allocation_id].disk_bytes,
+            gpus=[gpu.document() for gpu in amounts[item.allocation_id].gpus],
             expires_at=expires_at,
             predecessors=lenders,
         )
@@ -256,7 +256,7 @@ def _grant(
     )
     if free.apart:
         ports_pass_on([node.pk])
-    return {name: Granted(shares[name], ports[name]) for name in shares}
+    return {name: Granted(amounts[name], ports[name]) for name in amounts}
 
 
 def allocate(allocation_id: str, *, now: datetime | None = None) -> None:

@@ -28,8 +28,8 @@ def limits() -> Limits:
     """Return the site's limits."""
     return Limits(
         min_centicores=NUMBERS.onboard_min_cores * 100,
-        min_percent=NUMBERS.onboard_min_share_percent,
-        max_percent=NUMBERS.onboard_max_share_percent,
+        min_percent=NUMBERS.onboard_min_percent,
+        max_percent=NUMBERS.onboard_max_percent,
         min_disk_bytes=NUMBERS.onboard_min_disk_bytes,
     )
 

@@ -14,3 +14,9 @@ def test_the_deadlines_of_the_original_are_one_setting_and_each_can_differ() -> 
     assert Numbers.from_environment({}).restore_provisioning_s == 0
     with pytest.raises(ValueError, match="unset it, or write original"):
         Numbers.from_environment({"DMS_DEADLINES": "old"})
+
+
+def test_a_former_variable_counts_while_the_present_one_is_unset() -> None:
+    former = {"DMS_ONBOARD_MAX_SHARE_PERCENT": "70"}
+    assert Numbers.from_environment(former).onboard_max_percent == 70
+    assert Numbers.from_environment(former | {"DMS_ONBOARD_MAX_PERCENT": "80"}).onboard_max_percent == 80

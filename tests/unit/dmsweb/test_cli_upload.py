@@ -14,7 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parts import for_release
 from deployments.files.rules.bundle import digest_of, unframed
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.rules.ignore import Ignored
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.translate import converted
@@ -57,7 +57,7 @@ class Played:
 def folder(tmp_path: Path) -> Path:
     top = tmp_path / "top"
     top.mkdir()
-    (top / "large").write_bytes(os.urandom(6 * PART_BYTES))
+    (top / "large").write_bytes(os.urandom(6 * BUNDLE_CHUNK_BYTES))
     for number in range(300):
         (top / f"{number}.txt").write_text(f"text {number}")
     return top
@@ -67,7 +67,7 @@ def test_an_interrupted_upload_continues(
     tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(uploading, "PATIENCE_S", 0.0)
-    monkeypatch.setattr(uploading, "GROUP_BYTES", PART_BYTES)
+    monkeypatch.setattr(uploading, "GROUP_BYTES", BUNDLE_CHUNK_BYTES)
     site: Any = Played(Store(tmp_path / "store"))
     site.breaks_after = 4
     with pytest.raises(Refusal, match="broke"):
@@ -75,7 +75,7 @@ def test_an_interrupted_upload_continues(
     site.breaks_after = 1_000
     found = uploading.upload(site, folder, "top")
     # At most one part came twice: the site is not asked again right after it has lacked one.
-    assert found.bundle.size < sum(map(len, site.bodies)) < found.bundle.size + PART_BYTES + 200_000
+    assert found.bundle.size < sum(map(len, site.bodies)) < found.bundle.size + BUNDLE_CHUNK_BYTES + 200_000
     site.store.verify(found.digest)
 
     # A changed file sends only the part that it shares with its neighbours, and the list.

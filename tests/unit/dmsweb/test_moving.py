@@ -46,7 +46,7 @@ NUMBERS = {
 }
 # What the constraints of some tables accept.
 GIVEN = {
-    "deployments.QueueGroup.share": (0.5, 1.0, 1e300),
+    "deployments.QueueGroup.weight": (0.5, 1.0, 1e300),
     "deployments.QueueGroup.team": (None, None, None),
     "deployments.Secret.team": (None, None, None),
     "node.Allowance.team": (None, None, None),

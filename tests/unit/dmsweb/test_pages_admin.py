@@ -131,13 +131,13 @@ def test_release_shuts_the_holder_down(people):
     assert AuditEntry.objects.filter(path="/dms/node/deployment/shutdown", source="admin").count() == 1
 
 
-def test_a_share_is_set_beside_the_quotas(people):
+def test_a_weight_is_set_beside_the_quotas(people):
     client, page = people.client("alice"), reverse("admin:deployments_queuegroup_add")
     assert f'href="{page}"' in client.get("/admin/").content.decode()
-    answer = client.post(page, {"name": "bob", "share": "2"}, follow=True)
+    answer = client.post(page, {"name": "bob", "weight": "2"}, follow=True)
     assert answer.redirect_chain == [(page, 302)]
-    assert "The share of bob is 2 from now on." in answer.content.decode()
-    assert QueueGroup.objects.get(identity=people.identity("bob")).share == 2
+    assert "The weight of bob is 2 from now on." in answer.content.decode()
+    assert QueueGroup.objects.get(identity=people.identity("bob")).weight == 2
     assert AuditEntry.objects.get(path="/dms/node/queue/share").source == "admin"
 
 

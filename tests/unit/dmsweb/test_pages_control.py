@@ -69,22 +69,22 @@ def test_a_queued_deployment_tells_its_place_everywhere(people):
     assert one["queue_until"]
 
 
-def test_the_queue_page_says_why_and_sets_shares(people):
+def test_the_queue_page_says_why_and_sets_weights(people):
     submit(people, 2)
     submit(people, 1, queue=True)
     other = world.submit(people.node, people.identity("alice"), tree(1), queue=True)
     deployment_advance(other.pk)
     text = people.client("bob").get("/queue/").content.decode()
-    assert "bob has used 2 times its share" in text
+    assert "bob has used 2 times its entitlement" in text
     assert "another deployment" in text
     assert "200 %" in text
-    assert "Change a share" not in text
-    people.client("bob").post("/queue/", {"name": "bob", "share": "9"})
+    assert "Change a weight" not in text
+    people.client("bob").post("/queue/", {"name": "bob", "weight": "9"})
     assert not QueueGroup.objects.exists()
     admin = people.client("alice")
-    said = admin.post("/queue/", {"name": "bob", "share": "9"}, follow=True).content.decode()
-    assert "The share of bob is 9 from now on." in said
-    admin.post("/queue/", {"name": "nobody", "share": "9"})
+    said = admin.post("/queue/", {"name": "bob", "weight": "9"}, follow=True).content.decode()
+    assert "The weight of bob is 9 from now on." in said
+    admin.post("/queue/", {"name": "nobody", "weight": "9"})
     assert QueueGroup.objects.get().identity == people.identity("bob")
     page = people.client("bob").get(
         f"/deployments/{Deployment.objects.get(queued_at__isnull=False, owner=people.identity('bob')).pk}/"

@@ -1,4 +1,4 @@
-"""The endpoint for parts of files: only who may deploy may upload."""
+"""The endpoint for chunks of files: only who may deploy may upload."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.files.rules.bundle import digest_of, framed
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from dmsweb.accounts.token.services import token_create
-from dmsweb.api.uploads import KIND, PATH, Uploads, parts
+from dmsweb.api.uploads import KIND, PATH, Uploads, chunks
 from tests.unit.node.doorway import house
 
-PARTS = [b"", b"one", b"x" * PART_BYTES]
+PARTS = [b"", b"one", b"x" * BUNDLE_CHUNK_BYTES]
 
 
-def body(chunks: Iterable[bytes]) -> Any:
+def body(blocks: Iterable[bytes]) -> Any:
     """Return what an ASGI server calls `receive`."""
-    waiting = iter(chunks)
+    waiting = iter(blocks)
 
     async def receive() -> dict[str, Any]:
-        chunk = next(waiting, None)
-        return {"type": "http.request", "body": chunk or b"", "more_body": chunk is not None}
+        block = next(waiting, None)
+        return {"type": "http.request", "body": block or b"", "more_body": block is not None}
 
     return receive
 
@@ -34,11 +34,11 @@ def cut(data: bytes, size: int) -> list[bytes]:
     return [data[at : at + size] for at in range(0, len(data), size)]
 
 
-async def taken(chunks: Iterable[bytes]) -> list[bytes]:
-    return [part async for part in parts(body(chunks))]
+async def taken(blocks: Iterable[bytes]) -> list[bytes]:
+    return [chunk async for chunk in chunks(body(blocks))]
 
 
-def test_parts_survive_any_cut() -> None:
+def test_chunks_survive_any_cut() -> None:
     for size in (1_000, 65_536, 1 << 20):
         assert asyncio.run(taken(cut(framed(PARTS), size))) == PARTS
 
@@ -47,7 +47,7 @@ def test_parts_survive_any_cut() -> None:
     ("data", "why"),
     [
         (framed([b"one"])[:-1], "ends in the middle"),
-        ((PART_BYTES + 1).to_bytes(4, "big"), "at most 524288 bytes"),
+        ((BUNDLE_CHUNK_BYTES + 1).to_bytes(4, "big"), "at most 524288 bytes"),
     ],
 )
 def test_a_broken_body_is_refused(data: bytes, why: str) -> None:
@@ -55,7 +55,7 @@ def test_a_broken_body_is_refused(data: bytes, why: str) -> None:
         asyncio.run(taken([data]))
 
 
-async def answered(headers: dict[str, str], chunks: Iterable[bytes]) -> tuple[int, Any]:
+async def answered(headers: dict[str, str], blocks: Iterable[bytes]) -> tuple[int, Any]:
     """Return the status and the document with which the endpoint answers."""
     given = [
         (name.encode(), value.encode()) for name, value in {"content-type": KIND.decode(), **headers}.items()
@@ -69,7 +69,7 @@ async def answered(headers: dict[str, str], chunks: Iterable[bytes]) -> tuple[in
     async def inner(*_: Any) -> None:
         raise AssertionError("this request is for the endpoint")
 
-    await Uploads(inner)(scope, body(chunks), send)
+    await Uploads(inner)(scope, body(blocks), send)
     return sent[0]["status"], json.loads(sent[1]["body"])
 
 
@@ -82,7 +82,7 @@ def test_only_who_may_deploy_may_upload() -> None:
             for some in ([], reads)
         )
         data = cut(framed(PARTS), 65_536)
-        assert asyncio.run(answered(allowed, data)) == (200, {"Parts": [digest_of(part) for part in PARTS]})
+        assert asyncio.run(answered(allowed, data)) == (200, {"Parts": [digest_of(chunk) for chunk in PARTS]})
 
         status, problem = asyncio.run(answered(other, data))
         assert (status, problem["capability"]) == (403, "/dms/node/deployment/files/add")

@@ -14,7 +14,7 @@ from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import Granted, LedgerItem
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
-from node.selectors import busy_share
+from node.selectors import busy_fraction
 from tests.unit.node.machines import GIB, StillProbe, make_node, usage
 
 pytestmark = pytest.mark.django_db
@@ -154,16 +154,16 @@ def test_cores_that_others_keep_busy_are_shared_and_refuse_nothing(node: Node, p
     assert Fitting(node).lacks([Resources(200, GIB, GIB)]) == ()
     assert Fitting(node).spare().free.cpu_centicores == 200
     commit(node, LedgerItem("a", Resources(200, GIB, GIB)))
-    assert busy_share(node, now) == 1.0
+    assert busy_fraction(node, now) == 1.0
 
 
 def test_a_gpu_is_shared_by_vram_and_never_beyond_it(node: Node) -> None:
-    def share(size: int) -> Resources:
+    def portion(size: int) -> Resources:
         return Resources(1, GIB, GIB, (Gpu(vram_bytes=size * GIB),))
 
-    commit(node, LedgerItem("a", share(12)), LedgerItem("b", share(8)))
+    commit(node, LedgerItem("a", portion(12)), LedgerItem("b", portion(8)))
     with pytest.raises(Refusal, match="GPU"):
-        commit(node, LedgerItem("c", share(1)))
+        commit(node, LedgerItem("c", portion(1)))
     ledger.release(["b"])
     with pytest.raises(Refusal, match="whole GPU"):
         commit(node, LedgerItem("c", Resources(1, GIB, GIB, (Gpu(),))))
@@ -193,11 +193,11 @@ def test_check_says_what_a_commit_would_and_changes_nothing(node: Node, probe: S
 
 def test_what_was_taken_before_counts_however_much_it_is(node: Node) -> None:
     fitting = Fitting(node)
-    share = [Resources(0, 1, 1, (Gpu(vram_bytes=GIB // 5),))]
+    portion = [Resources(0, 1, 1, (Gpu(vram_bytes=GIB // 5),))]
     for number in range(100):
-        assert fitting.lacks(share, [20_000 + number], 1) == ()
-        fitting.take(share, [20_000 + number], 1)
-    lacking = fitting.lacks(share, [20_007], 60_000)
+        assert fitting.lacks(portion, [20_000 + number], 1) == ()
+        fitting.take(portion, [20_000 + number], 1)
+    lacking = fitting.lacks(portion, [20_007], 60_000)
     assert [reason.check for reason in lacking] == ["gpus", "ports", "ports"]
     assert "asked for twice" in lacking[1].message
     fitting.take([Resources(150)])

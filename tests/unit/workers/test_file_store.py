@@ -150,7 +150,7 @@ def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: P
     for digest in (whole, part):
         store.complete(digest)
     tree_of(store, whole)
-    store.drop_parts(whole)
+    store.drop_chunks(whole)
     store.verify(part)
     with pytest.raises(Absent):
         store.verify(whole)
@@ -180,7 +180,7 @@ def test_a_changed_time_fetches_no_content_that_a_tree_has(tmp_path: Path, folde
         digest = filled(there, folder)
         source.asked.clear()
         tree = obtain(here, digest, source, partial(tree_of, here, digest))
-        here.drop_parts(digest)
+        here.drop_chunks(digest)
     assert source.asked == [digest, *there.bundle(digest).list]
     assert ((tree / "sub" / "large").read_bytes(), (tree / "sub" / "large").stat().st_mtime) == (LARGE, 2)
 

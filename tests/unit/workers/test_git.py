@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.entries import PART_BYTES
+from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.rules.repository import Repository, is_address
 from tests.support.git_server import git, serving
 from workers.files.git import fetched
 from workers.files.store import Store
 from workers.files.web import ALLOWED_VARIABLE
 
-LARGE = b"0123456789abcdef" * (PART_BYTES // 16) + b"end"
+LARGE = b"0123456789abcdef" * (BUNDLE_CHUNK_BYTES // 16) + b"end"
 
 
 @pytest.fixture(scope="module")

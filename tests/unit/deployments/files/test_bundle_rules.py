@@ -11,7 +11,16 @@ from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from deployments.files.rules.bundle import Bundle, batches, digest_of, framed, lines, pieces, unframed
-from deployments.files.rules.entries import FILE, FOLDER, LINK, PART_BYTES, Entry, Unfit, checked, leaves
+from deployments.files.rules.entries import (
+    BUNDLE_CHUNK_BYTES,
+    FILE,
+    FOLDER,
+    LINK,
+    Entry,
+    Unfit,
+    checked,
+    leaves,
+)
 
 TOP = Entry(b".", FOLDER, 0o755)
 ROOM = {"most": 100, "most_bytes": 1 << 40}
@@ -23,11 +32,11 @@ TARGETS = st.lists(st.one_of(NAMES, st.just(b".."), st.just(b"."), st.just(b""))
 
 
 def file(path: bytes, size: int = 0) -> Entry:
-    count = -(-size // PART_BYTES)
+    count = -(-size // BUNDLE_CHUNK_BYTES)
     return Entry(path, FILE, 0o644, size, tuple(digest_of(b"%d" % number) for number in range(count)))
 
 
-@given(PATHS, st.integers(0, 0o777), st.integers(0, 3 * PART_BYTES))
+@given(PATHS, st.integers(0, 0o777), st.integers(0, 3 * BUNDLE_CHUNK_BYTES))
 def test_an_entry_survives_as_a_line(path: bytes, mode: int, size: int) -> None:
     entry = replace(file(path, size), mode=mode)
     line = entry.line()
@@ -113,7 +122,7 @@ def test_lines_survive_any_cut(texts: list[bytes], cut: int) -> None:
 def test_a_bundle_is_read_part_by_part_and_must_match() -> None:
     entries = [TOP, *(file(b"%05d" % number, number) for number in range(1, 5_000))]
     parts = {digest_of(part): part for part in pieces(entry.line() for entry in entries)}
-    assert len(parts) > 1 and max(map(len, parts.values())) == PART_BYTES
+    assert len(parts) > 1 and max(map(len, parts.values())) == BUNDLE_CHUNK_BYTES
     bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), tuple(parts))
     assert bundle.digest == blake3(bundle.document()).hexdigest()
     again = Bundle.parse(bundle.document())
@@ -133,7 +142,7 @@ def test_parts_survive_in_one_body_and_a_cut_is_seen(parts: list[bytes], cut: in
             unframed(body[: -min(cut, len(parts[-1]) + 3)])
 
 
-@given(st.lists(st.integers(0, PART_BYTES), max_size=30))
+@given(st.lists(st.integers(0, BUNDLE_CHUNK_BYTES), max_size=30))
 def test_each_group_of_parts_fits_into_a_message(sizes: list[int]) -> None:
     named = [(str(number), size) for number, size in enumerate(sizes)]
     groups = list(batches(named))

@@ -1,4 +1,4 @@
-"""Fair turns: who has used less than its share goes first, and everybody reads why."""
+"""Fair turns: who has used less than its entitlement goes first, and everybody reads why."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from django.utils import timezone
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from bench.lab import SHARES, Lab
+from bench.lab import WEIGHTS, Lab
 from capabilities.models import Identity, Organisation, Team
 from deployments.models import Deployment, QueueGroup, UsageHour
 from deployments.queue.rules.backfill import Outlook, Waiting, look
@@ -22,10 +22,10 @@ from deployments.queue.rules.fairness import (
     Held,
     faded,
     in_turn,
-    used_of_share,
+    used_of_entitlement,
     why,
 )
-from deployments.queue.services.fairness import capacity, held_now, order_of, share_set, use_count
+from deployments.queue.services.fairness import capacity, held_now, order_of, use_count, weight_set
 from deployments.queue.services.queue import places, standing
 from deployments.services.advance import deployment_advance
 from deployments.usage.rules import hour_of
@@ -56,10 +56,10 @@ def test_people_of_a_team_take_turns() -> None:
     assert in_turn(queue, {}, {"lab": {"a": 0.15}}) == ["b3", "a0", "a1", "a2"]
 
 
-def test_who_has_used_less_for_its_share_goes_first() -> None:
+def test_who_has_used_less_for_its_weight_goes_first() -> None:
     groups = {"a": Group("a", 3.0), "b": Group("b", 1.0)}
     assert in_turn(asking("a", "b", "b"), groups) == ["b1", "b2", "a0"]
-    groups = {"a": Group("a", 3.0, share=4.0), "b": Group("b", 1.0)}
+    groups = {"a": Group("a", 3.0, weight=4.0), "b": Group("b", 1.0)}
     assert in_turn(asking("b", "a", "a"), groups) == ["a1", "a2", "b0"]
 
 
@@ -87,10 +87,10 @@ def test_use_counts_half_after_a_week_and_the_scarcest_resource_decides() -> Non
 @pytest.mark.parametrize(
     ("used", "text"),
     [
-        (3.0, "lab has used 3 times its share"),
-        (1.26, "lab has used 1.3 times its share"),
-        (1.01, "lab has used its share"),
-        (0.4, "lab has used 40 % of its share"),
+        (3.0, "lab has used 3 times its entitlement"),
+        (1.26, "lab has used 1.3 times its entitlement"),
+        (1.01, "lab has used its entitlement"),
+        (0.4, "lab has used 40 % of its entitlement"),
         (0.0, "lab has used nothing in the last weeks"),
     ],
 )
@@ -98,8 +98,8 @@ def test_each_place_says_why(used: float, text: str) -> None:
     assert why(Group("lab"), used) == text
 
 
-def test_shares_count_against_each_other() -> None:
-    found = used_of_share({"a": Group("a", 3.0), "b": Group("b", 1.0, share=3.0)})
+def test_weights_count_against_each_other() -> None:
+    found = used_of_entitlement({"a": Group("a", 3.0), "b": Group("b", 1.0, weight=3.0)})
     assert found == {"a": 3.0, "b": pytest.approx(1 / 3)}
 
 
@@ -123,7 +123,7 @@ def test_half_a_day_of_a_busy_lab_wastes_little_and_lets_everybody_work() -> Non
     lab = Lab(1, 43_200.0)
     found = lab.run()
     assert found.busy > 0.85
-    assert all(lab.total[team] > 0 for team in range(len(SHARES)))
+    assert all(lab.total[team] > 0 for team in range(len(WEIGHTS)))
     assert found.longest_wait_s < 43_200
 
 
@@ -162,7 +162,7 @@ def used(node: Node, owner: Identity, hours: int, team: Team | None = None, ago_
     )
 
 
-def test_the_queue_follows_use_and_shares(node: Node) -> None:
+def test_the_queue_follows_use_and_weights(node: Node) -> None:
     alice, bob = world.make_owner("alice"), world.make_owner("bob")
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="vision")
     used(node, alice, 30)
@@ -174,7 +174,7 @@ def test_the_queue_follows_use_and_shares(node: Node) -> None:
     told = standing([first, second, third])
     assert told[first.pk].why.startswith("alice has used 2.")
     assert "lab/vision has used 7" in told[second.pk].why
-    share_set(alice, 10)
+    weight_set(alice, 10)
     assert places([first, second, third])[first.pk] == (1, 3)
 
 

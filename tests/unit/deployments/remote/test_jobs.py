@@ -103,7 +103,7 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
 
     answer = answer_read(first[0], ensemble_id=ID, nonce=1, keys={node.peer_id: node_key().public})
     assert (answer.ensemble_node, answer.peer, answer.reasons) == ("here", node.peer_id, ())
-    assert answer.terms.valid_until is not None and answer.terms.share is not None
+    assert answer.terms.valid_until is not None and answer.terms.fraction is not None
     for changed in (
         {"V1": first[0]["V1"] | {"NodeID": "elsewhere"}, "Terms": first[0]["Terms"]},
         {"V1": first[0]["V1"], "Terms": first[0]["Terms"] | {"Price": {"amount": "0", "currency": "EUR"}}},

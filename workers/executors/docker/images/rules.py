@@ -12,12 +12,12 @@ from capabilities.rules.product import DMS
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import FULL_HINT
 
-DOWNLOAD_SHARE = 0.8  # the share of the download in a layer's progress; the rest is unpacking
+DOWNLOAD_FRACTION = 0.8  # the fraction of the download in a layer's progress; the rest is unpacking
 DONE = {
     "Already exists": 1.0,
     "Pull complete": 1.0,
-    "Download complete": DOWNLOAD_SHARE,
-    "Verifying Checksum": DOWNLOAD_SHARE,
+    "Download complete": DOWNLOAD_FRACTION,
+    "Verifying Checksum": DOWNLOAD_FRACTION,
 }
 
 OTHER_MACHINES, FULL = "no matching manifest", "no space left on device"
@@ -83,12 +83,12 @@ class Progress:
         current, total = float(detail.get("current") or 0), float(detail.get("total") or 0)
         if status == "Downloading":
             self._sizes[layer] = int(total)
-        share = DONE.get(status, 0.0)
+        fraction = DONE.get(status, 0.0)
         if total > 0 and status == "Downloading":
-            share = DOWNLOAD_SHARE * min(current / total, 1.0)
+            fraction = DOWNLOAD_FRACTION * min(current / total, 1.0)
         elif total > 0 and status == "Extracting":
-            share = DOWNLOAD_SHARE + (1 - DOWNLOAD_SHARE) * min(current / total, 1.0)
-        self._layers[layer] = max(self._layers.get(layer, 0.0), share)
+            fraction = DOWNLOAD_FRACTION + (1 - DOWNLOAD_FRACTION) * min(current / total, 1.0)
+        self._layers[layer] = max(self._layers.get(layer, 0.0), fraction)
         percent = int(100 * sum(self._layers.values()) / len(self._layers))
         if percent <= self._percent:
             return None

@@ -1,6 +1,6 @@
 """Changes the limits of processor time and memory of a container that exists.
 
-The engine prepares a container with the container's own share of the processor. With 0.05 cores that takes a second.
+The engine prepares a container with the container's own fraction of the processor. With 0.05 cores that takes a second.
 So most containers start with a whole core, and get their limit afterwards.
 """
 

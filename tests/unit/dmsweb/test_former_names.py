@@ -1,0 +1,36 @@
+"""What people type has one name in the glossary, and its former name still works."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from node.actors.invocation import invoke
+from tests.unit.node.doorway import House, house
+
+
+@pytest.fixture
+def here(db: None) -> Iterator[House]:
+    with house() as made:
+        yield made
+
+
+def call(here: House, path: str, **payload: Any) -> dict[str, Any]:
+    return invoke(identity=here.root, path=path, payload=payload, source="rest").wire()
+
+
+@pytest.mark.parametrize("member", ["Weight", "Share"])
+def test_a_weight_is_set_under_both_names(here: House, member: str) -> None:
+    answer = call(here, "/dms/node/queue/share", Name="person", **{member: 2})
+    assert answer == {"Name": "person", "Share": 2.0, "UsedOfShare": 0.0}
+
+
+@pytest.mark.parametrize(
+    ("one", "other"), [("owner_percent", "owner_share"), ("owner_share", "owner_percent")]
+)
+def test_the_limit_of_one_owner_is_one_preference_under_both_names(here: House, one: str, other: str) -> None:
+    path = "/dms/node/preferences/set"
+    assert call(here, path, Preferences={one: 50})["Preferences"] == {"owner_share": 50.0}
+    assert call(here, path, Preferences={other: None})["Preferences"] == {}
