@@ -6,12 +6,15 @@ from collections.abc import Iterable
 from dataclasses import asdict
 from typing import Any
 
+from django.db.models import Q
+
 from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
 from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.allocation.services.kept import resumable
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
 from deployments.files.rules.repository import Repository
@@ -101,8 +104,12 @@ def demand_bundles(owner: Identity, ensemble: Ensemble) -> None:
 
 
 def files_in_use() -> set[str]:
-    """Return what unfinished deployments and named images use: digests of uploaded files, checksums of downloads."""
-    rows = Deployment.objects.filter(status__in=states.UNFINISHED).values_list("ensemble", flat=True)
+    """Return the digests of uploaded files and the checksums of downloads that deployments and named images use.
+
+    A stopped deployment needs its files to start again in its kept containers.
+    """
+    needing = Q(status__in=states.UNFINISHED) | Q(pk__in=resumable().values("deployment"))
+    rows = Deployment.objects.filter(needing).values_list("ensemble", flat=True)
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     return {digest for document in rows.iterator() for digest in _files(document)} | set(named)
 

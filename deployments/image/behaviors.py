@@ -107,7 +107,8 @@ def _in_use(row: Image, users: Users) -> Refusal:
         "image_used",
         f"image {row} is used by {users.named(SHOWN)}",
         status=409,
-        hint="shut down the deployment or remove the container that uses it first",
+        hint="shut down the deployment that uses it, and delete it if it keeps its containers; "
+        "or remove the container",
         reasons=tuple(
             Reason("used", f"{name} uses it", name, hint=f"{DMS} shutdown {name[:8]}")
             for name in users.allocations[:SHOWN]

@@ -20,7 +20,7 @@ from deployments.selectors import visible_to
 from deployments.sharing.selectors import team_share_lacks
 from deployments.waiting import Unplaced, unplaced
 from node.image.rules import asked_for
-from node.models import Image, Node
+from node.models import Image, KeptContainer, Node
 from node.volume.people import keeper
 
 
@@ -107,7 +107,7 @@ def _built(rows: QuerySet[Allocation]) -> dict[str, str]:
 
 
 def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
-    """Return what uses each image now or waits to, as far as `identity` may see it."""
+    """Return what uses each image now, in a kept container, or waits to, as far as `identity` may see it."""
     whole = sees_all(identity)
     found = {
         row.pk: Users(containers=list(row.containers)) if whole else Users(others=len(row.containers))
@@ -117,7 +117,8 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     for row in images:
         nodes.setdefault(row.node_id, {})[row.image_id] = row
     rows = Allocation.objects.filter(node__in=list(nodes), executor="docker")
-    rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
+    kept = Q(pk__in=KeptContainer.objects.values("allocation_id"))
+    rows = rows.filter(~Q(status__in=states.ALLOCATION_TERMINAL) | kept).order_by("pk")
     built = _built(rows)
     names = rows.values_list("pk", "deployment_id", "node_id", "spec__execution__params__image")
     lines = [(pk, deployment, node_id, built.get(pk, name)) for pk, deployment, node_id, name in names]

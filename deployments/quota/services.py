@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 
 from django.db import transaction
@@ -16,7 +17,7 @@ from deployments.models import Deployment, Quota
 from deployments.queue.rules.demand import Demand
 from deployments.quota.rules import Amounts, Limits, broken
 from deployments.rules import states
-from node.models import KeptContainer
+from node.machine.services.kept import kept_counted
 from node.pages.live import changed
 from node.volume.services import volumes_of
 
@@ -44,7 +45,7 @@ def used_by(
     """
     people = list(owners)
     volumes, kept = volumes_of(people), _kept_by(people, without)
-    found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept.get(one.pk, 0)) for one in people}
+    found = {one.pk: Amounts(disk_bytes=volumes.get(one.pk, 0) + kept[one.pk]) for one in people}
     rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED)
     rows = rows.exclude(pk__in=[without, *predecessors])
     if succeeds:
@@ -60,12 +61,17 @@ def used_by(
     return found
 
 
-def _kept_by(owners: list[Identity], without: str) -> dict[int, int]:
-    """Return the bytes in each owner's kept containers. The demand of an unfinished deployment covers its own."""
-    unfinished = Deployment.objects.filter(owner__in=owners, status__in=states.UNFINISHED)
-    rows = KeptContainer.objects.filter(owner__in=owners, node__left_at=None).exclude(deployment_id=without)
-    rows = rows.exclude(deployment_id__in=unfinished.values("pk"))
-    return dict(rows.values_list("owner").annotate(sum=Sum("size_bytes")))
+def _kept_by(owners: list[Identity], without: str) -> Counter[int]:
+    """Return the bytes in each owner's kept containers, less what the demand of an unfinished deployment covers."""
+    rows = kept_counted().filter(owner__in=owners, node__left_at=None).exclude(deployment_id=without)
+    sizes = rows.values_list("owner", "deployment_id").annotate(sum=Sum("size_bytes"))
+    found = Counter[int]()
+    if sizes:
+        going = Deployment.objects.filter(pk__in=rows.values("deployment_id"), status__in=states.UNFINISHED)
+        covered = {row.pk: Amounts.of(demand_in(row)).disk_bytes for row in going.only("demand")}
+        for owner, key, size in sizes:
+            found[owner] += max(0, size - covered.get(key, 0))
+    return found
 
 
 def demand_in(deployment: Deployment) -> Demand:
@@ -93,7 +99,7 @@ def quota_reasons(
         return ()
     used = used_by([owner], without=without, succeeds=succeeds, predecessors=predecessors)[owner.pk]
     volumes = volumes_of([owner]).get(owner.pk, 0)
-    kept = _kept_by([owner], without).get(owner.pk, 0)
+    kept = _kept_by([owner], without)[owner.pk]
     return broken(limits, used, Amounts.of(demand), running_time_s, volumes_bytes=volumes, kept_bytes=kept)
 
 

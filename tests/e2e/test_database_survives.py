@@ -93,6 +93,8 @@ def test_every_row_is_still_there(
     was = before("stop")
     site.cli("stop", "shop", "--wait")
     assert [one.status for one in client.containers.list(all=True)] == ["exited"]
+    engine.end()
+    engine.start()
     site.cli("start", "shop")
     after(was, same_container=True)
 

@@ -27,6 +27,11 @@ def containers_kept() -> QuerySet[Allocation]:
     return Allocation.objects.filter(_welcome(), (ASKED & _may_start_again()) | HELD)
 
 
+def resumable() -> QuerySet[Allocation]:
+    """Return the allocations, also those on other sites, that may start again in their containers."""
+    return Allocation.objects.filter(ASKED, _may_start_again(), deployment__delete_wanted=False)
+
+
 def held() -> QuerySet[Allocation]:
     """Return the allocations whose last execution has the only copy of results."""
     return Allocation.objects.filter(HELD)

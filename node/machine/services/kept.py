@@ -17,7 +17,7 @@ from node.wake import node_queue, wake
 REMOVE_UNWANTED: Final = "workers.tasks.execute.remove_unwanted"
 
 
-def counted() -> QuerySet[KeptContainer]:
+def kept_counted() -> QuerySet[KeptContainer]:
     """Return the kept containers that count by themselves. While its allocation has a line, that covers the files."""
     lines = Reservation.objects.exclude(expires_at__lte=timezone.now())
     return KeptContainer.objects.exclude(allocation_id__in=lines.values("allocation_id"))
@@ -25,12 +25,12 @@ def counted() -> QuerySet[KeptContainer]:
 
 def kept_bytes(node: Node, **only: object) -> int:
     """Return the bytes in the node's kept containers, or in those that the lookups `only` choose."""
-    return counted().filter(node=node, **only).aggregate(held=Sum("size_bytes"))["held"] or 0
+    return kept_counted().filter(node=node, **only).aggregate(held=Sum("size_bytes"))["held"] or 0
 
 
 def kept_size() -> Coalesce:
     """Return the expression that gives each row of a query of allocations the bytes of its kept container."""
-    rows = counted().filter(allocation_id=OuterRef("pk"), node=OuterRef("node"))
+    rows = kept_counted().filter(allocation_id=OuterRef("pk"), node=OuterRef("node"))
     return Coalesce(Subquery(rows.values("size_bytes")), 0, output_field=BigIntegerField())
 
 

@@ -40,6 +40,7 @@ NOT_RECORDED = {
         "periodictask",
         "showntoken",
         "portreservation",
+        "keptcontainer",
         "reservation",
         "seennonce",
         "usagesample",

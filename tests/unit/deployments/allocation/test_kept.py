@@ -10,6 +10,8 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.kept import kept_of
+from deployments.files.services import files_in_use
+from deployments.image.selectors import users_of
 from deployments.models import Allocation, Deployment
 from deployments.quota.services import quota_set, used_by
 from deployments.rules import states
@@ -20,7 +22,7 @@ from deployments.services.stop import stop_ask
 from node.machine.rules.resources import Resources
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import ledger
-from node.models import KeptContainer, Node, Peer
+from node.models import Image, KeptContainer, Node, Peer
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 
@@ -68,14 +70,18 @@ def leaves(row: Allocation, size_bytes: int) -> None:
     world.ended(row, "stopped")
 
 
-@pytest.fixture
-def stopped(node: Node, owner: Identity) -> Deployment:
-    """A deployment that has reserved 4 of the node's 5 GiB, and left 3 GiB in its container."""
-    deployment = running(node, owner, tree("db"))
+def stop(deployment: Deployment) -> None:
     stop_ask(deployment, "enough")
     deployment_advance(deployment.pk)
     leaves(deployment.allocations.get(), 3 * GIB)
     assert deployment_advance(deployment.pk) == states.COMPLETED
+
+
+@pytest.fixture
+def stopped(node: Node, owner: Identity) -> Deployment:
+    """A deployment that has reserved 4 of the node's 5 GiB, and left 3 GiB in its container."""
+    deployment = running(node, owner, tree("db"))
+    stop(deployment)
     return deployment
 
 
@@ -110,9 +116,36 @@ def test_one_stopped_service_counts_for_the_node_and_once_for_its_owner(node: No
     assert (ledger(node).free.disk_bytes, used_by([owner])[owner.pk].disk_bytes) == (2 * GIB, 4 * GIB)
 
 
+def test_a_stopped_service_counts_for_the_quota_beyond_what_its_deployment_reserves(
+    node: Node, owner: Identity
+) -> None:
+    deployment = running(node, owner, tree("db", "web", size="1MiB"))
+    leaves(deployment.allocations.get(name="db"), GIB)
+    assert used_by([owner])[owner.pk].disk_bytes == GIB
+
+
 def test_files_on_a_node_that_has_left_count_for_no_quota(owner: Identity, stopped: Deployment) -> None:
     Node.objects.update(left_at=timezone.now())
     assert used_by([owner])[owner.pk].disk_bytes == 0
+
+
+def test_the_image_of_a_kept_container_is_in_use(node: Node, owner: Identity, stopped: Deployment) -> None:
+    image = Image.objects.create(node=node, owner=owner, image_id="sha256:1", names=["db:1"], brought=True)
+    assert users_of([image], owner)[image.pk].allocations == [stopped.allocations.get().pk]
+    deployments_delete([stopped.pk], actor="")
+    assert not users_of([image], owner)[image.pk]
+
+
+def test_the_files_that_a_stopped_service_needs_for_its_start_stay(node: Node, owner: Identity) -> None:
+    ensemble, digest = tree("db"), "a" * 64
+    file = {"path": "/seed", "url": "https://example.org/seed", "checksum": f"sha256:{digest}"}
+    ensemble["allocations"]["db"]["execution"]["files"] = [file]
+    deployment = running(node, owner, ensemble)
+    needed = files_in_use()
+    stop(deployment)
+    assert files_in_use() == needed != set()
+    deployments_delete([deployment.pk], actor="")
+    assert files_in_use() == set()
 
 
 def test_a_container_that_has_filled_its_disk_is_not_kept(stopped: Deployment) -> None:
