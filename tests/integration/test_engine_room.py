@@ -24,6 +24,7 @@ from tests.support.services import wait_for
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.allocation import services as run
+from workers.allocation.disks import enforce_disk
 from workers.allocation.request import work_dir
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError, State
@@ -209,7 +210,7 @@ def test_a_disk_that_is_full_of_it_ends_an_allocation(node: Node) -> None:
     executor = registry.executors(node.identity.did)["process"]
     # The sandbox may be ended for it before the script is done.
     wait_for(lambda: executor.disk_used_bytes(row.execution_id) > 1 << 20, what="its writing")
-    run.enforce_disk(Allocation.objects.get(pk=row.pk))
+    enforce_disk(Allocation.objects.get(pk=row.pk))
     row.refresh_from_db()
     assert (row.status, row.reason) == ("failed", "disk_limit")
     assert "disk limit" in Deployment.objects.get(pk=row.deployment_id).reason

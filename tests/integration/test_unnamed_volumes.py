@@ -22,7 +22,7 @@ from deployments.volume.unnamed import going_with, name_for
 from node.models import Volume
 from tests.integration.turns import Site, container, row, site
 from tests.unit.deployments import world
-from workers.allocation import services as run
+from workers.allocation.disks import enforce_disk
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.pull import obtain
@@ -132,7 +132,7 @@ def test_what_is_written_there_counts_for_the_disk_limit(shop: Shop) -> None:
     shop.sh(deployment, "dd if=/dev/zero of=/db/large bs=1M count=6")
     SIZES.measure(Volume.objects.get())
     volume, db = Volume.objects.get(), row(deployment, "db")
-    run.enforce_disk(db, volume.charges[db.pk])
+    enforce_disk(db, volume.charges[db.pk])
     ended = row(deployment, "db")
     assert ended.reason == "disk_limit" and f"the volume {volume.name} (/db)" in ended.detail
 

@@ -24,9 +24,11 @@ from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
     ExecutionRequest,
+    Executor,
     ExecutorError,
     PortBinding,
 )
+from workers.executors.registry import executors
 from workers.image.cleaning import full_for
 from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import most_of
@@ -41,8 +43,18 @@ def work_dir(allocation: Allocation) -> Path:
     return path
 
 
-def request_of(allocation: Allocation) -> ExecutionRequest:
-    """Return the request that tells the executor how to start the allocation."""
+def executor_of(allocation: Allocation) -> Executor:
+    """Return the executor that runs the allocation. ExecutorError when this node has no executor of that name."""
+    found = executors(allocation.node.identity.did).get(allocation.executor)
+    if found is None:
+        raise ExecutorError(
+            Cause.START_FAILED, f"executor {allocation.executor} is not available on this node"
+        )
+    return found
+
+
+def request_of(allocation: Allocation, *, make_folders: bool = True) -> ExecutionRequest:
+    """Return the request that tells the executor how to start the allocation, and make the folders of its volumes."""
     spec = allocation_of(allocation.name, allocation.spec)
     granted = Resources.parse(allocation.spec["granted"])
     most = most_of(allocation, spec, granted)
@@ -73,6 +85,7 @@ def request_of(allocation: Allocation) -> ExecutionRequest:
         home=settings.DMS_HOME.root,
         owner_did=allocation.owner.did,
         allowances=allowances,
+        make=make_folders,
     )
     return ExecutionRequest(
         execution_id=allocation.execution_id,

@@ -11,10 +11,11 @@ named by allocation and attempt, so starting an existing one adopts it. Ends are
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import TypeVar
 
 from django.db import Error as DatabaseFault
 from django.utils import timezone
@@ -37,12 +38,10 @@ from deployments.allocation.services.lifecycle import (
 )
 from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, settling
-from deployments.ensemble.document import allocation_of
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.ended_jobs import stop_grace_s
 from deployments.rules import states
-from deployments.rules.limits import furthest_over, over, why_it_ends
 from deployments.secret.services import covers_of
 from deployments.services.advance import deployment_advance
 from deployments.services.stop import ADVANCE
@@ -51,20 +50,17 @@ from deployments.tracing import following
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
 from node.logger.rules.context import about, bind
-from node.machine.rules.quantities import show_bytes
-from node.machine.rules.resources import Resources
-from node.machine.services.ledger import ledger
-from node.models import Node
 from node.selectors import local_ids
 from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
+from workers.allocation.attempts import upcoming, upcoming_ended
 from workers.allocation.kept import measure_if_kept, remove_unless_kept
-from workers.allocation.request import request_of
+from workers.allocation.preparation import prepare
+from workers.allocation.request import executor_of, request_of
 from workers.executors.base import (
     Cause,
     Execution,
-    Executor,
     ExecutorError,
     State,
 )
@@ -75,12 +71,14 @@ from workers.health.runner import ALARM
 from workers.image.cleaning import with_room
 from workers.log.source import keep_logs
 from workers.secret.fetching import Awaited, with_secrets
-from workers.volume.limits import WARNED_AT, disk_warn, fullest_place, most_of
 from workers.volume.services import SIZES, volume_awaited
 from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
 # The exit code of a process that was killed.
 KILLED = 137
+Result = TypeVar("Result")
+# Records the end of an attempt, and says whether this worker has done so.
+End = Callable[[Allocation, Ending], bool]
 
 
 def advance(deployment_id: str) -> str:
@@ -99,16 +97,6 @@ logger = logging.getLogger(__name__)
 REMOVING: dict[str, str] = {}
 # Executions whose end was reported before their row said that they run. `allocation_start` looks at them again.
 ENDED_EARLY: set[str] = set()
-
-
-def executor_of(allocation: Allocation) -> Executor:
-    """Return the executor that runs the allocation. ExecutorError when this node has no executor of that name."""
-    found = executors(allocation.node.identity.did).get(allocation.executor)
-    if found is None:
-        raise ExecutorError(
-            Cause.START_FAILED, f"executor {allocation.executor} is not available on this node"
-        )
-    return found
 
 
 @about("allocation")
@@ -130,40 +118,8 @@ def _start_claimed(allocation: Allocation) -> None:
         # A database must not open files that the one before still writes while it shuts down. The sweep tries again.
         let_go(allocation, progress=f"waits until {other}")
         return
-    if gone := volume_awaited(allocation):
-        waits = f"waits: {gone}"
-        if allocation.progress != waits[:120]:
-            record(allocation.deployment, "notice", f"{allocation} {waits}", allocation=allocation)
-        let_go(allocation, progress=waits)
-        return
-    try:
-        if allocation.spec.get("volume"):
-            SIZES.make_way(allocation)
-        unnamed = UnnamedVolumes(allocation)
-        request = replace(request_of(allocation), unnamed=unnamed)
-        request = with_secrets(with_files(request, allocation), allocation)
-        SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
-        execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
-        # The files that the image has put into a new volume are not charged to the allocation.
-        SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
-    except VolumeBusy as fault:
-        let_go(allocation, progress=f"waits until {fault}")
-        return
-    except Awaited as fault:
-        let_go(allocation, progress=f"waits for its secrets: {fault}"[:120])
-        return
-    except ExecutorError as error:
-        _failed_to_start(allocation, error)
-        return
-    except DatabaseFault:
-        raise  # a fault of the database is not one of the allocation: the sweep tries again after the lease
-    except Exception as error:
-        # Another try would fail in the same way, until the deadline hides the reason.
-        logger.exception("starting %s", allocation.pk)
-        full = disk_full(error)
-        unknown = f"the node could not prepare the allocation: {type(error).__name__}: {error}"
-        text = full.detail if full else unknown
-        _failed_to_start(allocation, ExecutorError(Cause.START_FAILED, text))
+    execution = _tried(allocation, partial(_start, allocation), allocation_ended)
+    if execution is None:
         return
     try:
         started = allocation_started(
@@ -193,6 +149,59 @@ def _start_claimed(allocation: Allocation) -> None:
         allocation_stop(allocation.pk)
 
 
+def _start(allocation: Allocation) -> Execution:
+    if allocation.spec.get("volume"):
+        SIZES.make_way(allocation)
+    unnamed = UnnamedVolumes(allocation)
+    request = replace(request_of(allocation), unnamed=unnamed)
+    request = with_secrets(with_files(request, allocation), allocation)
+    SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
+    execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
+    # The files that the image has put into a new volume are not charged to the allocation.
+    SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
+    return execution
+
+
+def prepare_claimed(allocation: Allocation) -> bool:
+    """Prepare a claimed allocation whose next attempt is not open yet. Return True if it is ready, and still claimed.
+
+    Otherwise the claim is given up: the allocation waits, or it has ended as after a failed start.
+    """
+
+    def work() -> bool:
+        prepare(allocation)
+        return True
+
+    return bool(_tried(upcoming(allocation), work, upcoming_ended))
+
+
+def _tried(allocation: Allocation, work: Callable[[], Result], end: End) -> Result | None:
+    """Return the result of a start or a preparation. After a fault, let the allocation wait or end, and return None."""
+    if gone := volume_awaited(allocation):
+        waits = f"waits: {gone}"
+        if allocation.progress != waits[:120]:
+            record(allocation.deployment, "notice", f"{allocation} {waits}", allocation=allocation)
+        let_go(allocation, progress=waits)
+        return None
+    try:
+        return work()
+    except VolumeBusy as fault:
+        let_go(allocation, progress=f"waits until {fault}")
+    except Awaited as fault:
+        let_go(allocation, progress=f"waits for its secrets: {fault}"[:120])
+    except ExecutorError as error:
+        _failed_to_start(allocation, error, end)
+    except DatabaseFault:
+        raise  # a fault of the database is not one of the allocation: the sweep tries again after the lease
+    except Exception as error:
+        # Another try would fail in the same way, until the deadline hides the reason.
+        logger.exception("starting %s", allocation.pk)
+        full = disk_full(error)
+        unknown = f"the node could not prepare the allocation: {type(error).__name__}: {error}"
+        _failed_to_start(allocation, ExecutorError(Cause.START_FAILED, full.detail if full else unknown), end)
+    return None
+
+
 def _in_order(allocation: Allocation) -> Allocation | None:
     """Return the claimed allocation if it may start now that its engine has restarted.
 
@@ -207,7 +216,7 @@ def _in_order(allocation: Allocation) -> Allocation | None:
     return claim(allocation.pk, now=timezone.now(), lease_s=NUMBERS.step_lease_s)
 
 
-def _failed_to_start(allocation: Allocation, error: ExecutorError) -> None:
+def _failed_to_start(allocation: Allocation, error: ExecutorError, end: End) -> None:
     allocation.refresh_from_db(fields=["stop_wanted"])
     detail = covers_of(allocation).masked(error.detail)
     logger.info("allocation %s did not start: %s: %s", allocation.pk, error.cause, detail)
@@ -216,7 +225,7 @@ def _failed_to_start(allocation: Allocation, error: ExecutorError) -> None:
         let_go(allocation, progress=f"waiting: {detail}")
         return
     cause = Cause.STOPPED if allocation.stop_wanted else error.cause
-    _finish(allocation, Ending(cause, detail))
+    _finish(allocation, Ending(cause, detail), end)
 
 
 @about("allocation")
@@ -321,7 +330,7 @@ def _collect(allocation: Allocation) -> None:
             _finish(allocation, ending)
 
 
-def _finish(allocation: Allocation, ending: Ending) -> None:
+def _finish(allocation: Allocation, ending: Ending, end: End = allocation_ended) -> None:
     """Store the log and the end, remove the execution, and advance the deployment.
 
     The removal comes before the deployment's own end, so a Completed deployment has left only kept containers.
@@ -339,7 +348,7 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
     try:
-        if not allocation_ended(allocation, ending):
+        if not end(allocation, ending):
             return  # the worker that has the claim now may still read from the execution
         if on_worker_node() and allocation.spec.get("results"):
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
@@ -357,51 +366,3 @@ def _finish(allocation: Allocation, ending: Ending) -> None:
             executor_of(allocation).remove_deployment(
                 allocation.deployment_id, kept_of(allocation.deployment_id)
             )
-
-
-def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:
-    """Kill an allocation that has written more than it may, with the cause `disk_limit`. Warn when it is near.
-
-    `in_volumes` is the number of bytes by which it has made its volumes grow. Return the bytes that it still uses.
-    """
-    reserved = Resources.parse(allocation.spec["granted"])
-    granted = most_of(allocation, allocation_of(allocation.name, allocation.spec), reserved).disk_bytes
-    try:
-        executor = executor_of(allocation)
-        own = executor.disk_used_bytes(allocation.execution_id)
-        used = own + in_volumes
-        if used * 100 < granted * WARNED_AT[0]:
-            return used
-        place = partial(fullest_place, allocation, executor, own)
-        if used <= granted:
-            disk_warn(allocation, used, granted, place)
-            return used
-        part = f" ({in_volumes} of them to its volumes)" if in_volumes else ""
-        detail = f"wrote {used} bytes{part}, {granted} were granted; most of them are in {place()}"
-        _end_for_disk(allocation, detail)
-    except ExecutorError as error:
-        logger.warning("measuring %s: %s", allocation.execution_id, error.detail)
-    return 0
-
-
-def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
-    """End allocations if all together use more disk than the node offers, those furthest over their reservation first.
-
-    `used`: the bytes that each running allocation uses.
-    """
-    reserved = {one: Resources.parse(one.spec["granted"]).disk_bytes for one in used}
-    if not over(used, reserved):
-        return  # reservations always fit, so this needs no look at the ledger
-    view = ledger(node)
-    left = view.onboarded.disk_bytes - view.stored_bytes
-    for one in furthest_over(used, reserved, left):
-        together = f"filled the {show_bytes(view.onboarded.disk_bytes)} of disk"
-        try:
-            _end_for_disk(one, why_it_ends(together, used[one], reserved[one]))
-        except ExecutorError as error:
-            logger.warning("ending %s: %s", one.execution_id, error.detail)
-
-
-def _end_for_disk(allocation: Allocation, detail: str) -> None:
-    executor_of(allocation).kill(allocation.execution_id, Cause.DISK_LIMIT, detail)
-    collect(allocation.execution_id)

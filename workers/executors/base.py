@@ -269,6 +269,14 @@ class Executor(Protocol):
     def availability(self) -> Availability:
         """Say whether the executor can be used now. The call is cheap enough for every 10 s."""
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Do the slow part of a start, and raise what the start is certain to raise. A start does not need this call.
+
+        It does not run the workload, binds no port, and neither makes nor changes the folders of the mounts, which
+        another execution may still use. The start with the same execution id repeats none of the slow work. If there
+        is no start, `remove_deployment` drops what is left.
+        """
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the attempt, or adopt it when it already runs, and return once it runs."""
 

@@ -59,6 +59,9 @@ class NullExecutor(Defaults):
         draft.write_text(json.dumps(body))
         draft.replace(self._path(execution_id))
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Do nothing, because a start needs nothing."""
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Write the execution's file, unless it exists."""
         if self._read(request.execution_id) is None:

@@ -1,13 +1,17 @@
-"""The command line and the environment of a terminal."""
+"""The command line and the environment of a terminal, and the places at which a command is looked for."""
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Iterable
+from pathlib import PurePosixPath
 
 from deployments.outside import Command
+from workers.executors.base import Cause, ExecutorError
 
 SHELL = ("/bin/sh", "-c", "if command -v bash >/dev/null 2>&1; then exec bash; else exec sh; fi")
 MARK = "DMS_EXEC"
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def argv_of(command: Command) -> list[str]:
@@ -27,3 +31,21 @@ def additions(command: Command, present: Iterable[str], mark: str) -> dict[str, 
         if not {"LANG", "LC_ALL", "LC_CTYPE"} & set(present):
             added["LANG"] = "C.UTF-8"
     return added
+
+
+def places_of(program: str, path: str, directory: str) -> list[str]:
+    """Return the absolute paths at which a workload in `directory` looks for a program. `path` is its PATH."""
+    folders = [""] if "/" in program else path.split(":")
+    return [posixpath.join("/", directory, folder, program) for folder in folders]
+
+
+def is_below(path: str, places: Iterable[str]) -> bool:
+    """Say whether an absolute path is one of the places, or inside one."""
+    plain = PurePosixPath(posixpath.normpath(path))
+    return any(plain.is_relative_to(posixpath.normpath(place)) for place in places)
+
+
+def no_command(program: str, there: str = "") -> ExecutorError:
+    """Return the error for a program that is missing, or that is at the path `there` and may not be run."""
+    why = f"{there} is not an executable file" if there else f"{program} is not found"
+    return ExecutorError(Cause.START_FAILED, f"the command cannot be run: {why}")

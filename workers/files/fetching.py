@@ -48,14 +48,18 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
     items = [item for item in request.params.get(FILES) or () if item.get(BUNDLE)]
     store = Store.of(settings.DMS_HOME.root, allocation.keeper)
     source = source_of(allocation)
+    volumes = {mount.destination: mount for mount in request.mounts}
+    # A node that can fetch parts again drops them after their use, but not those that the start still has to copy.
+    copied = {item[BUNDLE] for item in items if item["path"] in volumes or not item.get("read_only", True)}
     if build := request.params.get(BUILD):
         digest = str(build[CONTEXT])
         # Only an image that does not exist yet needs its folder.
         fetch = partial(_obtained, request, store, digest, source, partial(store.verify, digest))
         dockerfile = "" if build.get("dockerfile_inline") else str(build.get("dockerfile") or DOCKERFILE)
-        folder = Folder(store, digest, fetch, again=source is not None, dockerfile=dockerfile)
+        folder = Folder(
+            store, digest, fetch, again=source is not None and digest not in copied, dockerfile=dockerfile
+        )
         request = replace(request, context=folder)
-    volumes = {mount.destination: mount for mount in request.mounts}
     mounts, copies = list(request.mounts), []
     for item in items:
         digest, place = str(item[BUNDLE]), str(item["path"])
@@ -64,7 +68,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
         if volume is None and item.get("read_only", True):
             tree = _obtained(request, store, digest, source, partial(tree_of, store, digest))
             mounts.append(Mount(tree, place, read_only=True))
-            if source is not None:
+            if source is not None and digest not in copied:
                 store.drop_chunks(digest)
         elif volume is None:
             _obtained(request, store, digest, source, partial(store.verify, digest))

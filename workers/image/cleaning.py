@@ -121,7 +121,7 @@ def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
 
     An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
     """
-    names = {one.image_id: one.names for one in seen}
+    names = {one.image_id: (*one.names, *one.digests) for one in seen}
     asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
     return [
         Stored(

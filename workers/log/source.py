@@ -22,6 +22,7 @@ from deployments.rules import states
 from deployments.secret.rules.masking import shown
 from deployments.secret.rules.references import named_by
 from deployments.secret.services import covers_of
+from workers.allocation.attempts import upcoming
 from workers.executors.base import BUILDING, Cause, ExecutorError
 from workers.log import files
 from workers.log.reader import begin, read
@@ -170,7 +171,7 @@ class AllocationLogs:
 
     def _written(self, allocation: Allocation) -> int:
         """Return the newest attempt that has written something, or else the newest attempt."""
-        newest = allocation.attempt
+        newest = allocation.attempt or int(_built(allocation))
         if newest < 2 or Attempt(allocation, newest).wrote():
             return newest
         earlier = (number for number in reversed(kept_attempts(allocation)) if number < newest)
@@ -195,6 +196,8 @@ class AllocationLogs:
         wanted, done = place.attempt or query.attempt or self._written(allocation), 0
         if not (place.attempt or query.attempt) and (named := _named(allocation, wanted)):
             yield wanted, named
+        if following:
+            yield from _while_prepared(allocation, query, place, stopped)
         while True:
             if wanted and (not following or wanted < allocation.attempt or _begun(allocation)):
                 place.enter(wanted)
@@ -216,9 +219,30 @@ class AllocationLogs:
                 yield wanted, [notice(f"attempt {wanted} begins")]
 
 
+def _while_prepared(
+    allocation: Allocation, query: LogQuery, place: Cursor, stopped: Callable[[], bool]
+) -> Iterator[Tagged]:
+    """Follow a build that comes before the first attempt. The log of that attempt continues after the cursor."""
+    while not allocation.attempt and not stopped():
+        if _built(allocation):
+            place.enter(1)
+            for batch in read(Attempt(allocation, 1), replace(query, attempt=1), place, stopped):
+                yield 1, batch
+            return
+        if allocation.status in states.ALLOCATION_TERMINAL:
+            return
+        time.sleep(FOLLOW_PAUSE_S)
+        allocation.refresh_from_db(fields=LOOKED_AT)
+
+
+def _built(allocation: Allocation) -> bool:
+    """Say whether the preparation of an allocation without an attempt builds its image, or has built it."""
+    return allocation.progress.startswith(BUILDING) or wrote(allocation, 1)
+
+
 def _named(allocation: Allocation, attempt: int) -> list[Piece]:
     """Return a notice when the log is not that of the newest attempt."""
-    if attempt == allocation.attempt:
+    if attempt >= allocation.attempt:
         return []
     text = f"this is the log of attempt {attempt}: attempt {allocation.attempt} has written nothing yet"
     return [notice(text)]
@@ -238,7 +262,8 @@ class Attempt:
     """The log of one attempt; implements `workers.log.reader.Source`."""
 
     def __init__(self, allocation: Allocation, number: int) -> None:
-        self.allocation, self.number = allocation, number
+        self.allocation = upcoming(allocation) if number > allocation.attempt else allocation
+        self.number = number
 
     def live(self, query: LogQuery, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
         """Yield the log from the execution."""
@@ -259,7 +284,7 @@ class Attempt:
 
     def runs(self) -> bool:
         """Say whether the attempt has not ended, by reading its row again."""
-        rows = Allocation.objects.filter(pk=self.allocation.pk, attempt=self.number)
+        rows = Allocation.objects.filter(pk=self.allocation.pk, attempt__lte=self.number)
         return rows.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
 
     def wrote(self) -> bool:

@@ -19,6 +19,7 @@ from node.volume.services import charges_on
 from node.wake import node_queue
 from workers.allocation import reconciliation
 from workers.allocation import services as run
+from workers.allocation.disks import enforce_disk, relieve_disk
 from workers.allocation.terminals import clear_up
 from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
@@ -145,9 +146,9 @@ def disks() -> None:
     used: dict[Allocation, int] = {}
     for allocation in running:
         with reconciliation.guarded("measuring", allocation.pk):
-            used[allocation] = run.enforce_disk(allocation, charges.get(allocation.pk, 0))
+            used[allocation] = enforce_disk(allocation, charges.get(allocation.pk, 0))
     with reconciliation.guarded("sharing the disk of", node.name):
-        run.relieve_disk(node, used)
+        relieve_disk(node, used)
 
 
 @shared_task

@@ -50,17 +50,22 @@ def volume_names(home: Path, owner_did: str) -> list[str]:
 
 
 def mounts(
-    volumes: Sequence[Mapping[str, Any]], *, home: Path, owner_did: str, allowances: Collection[str]
+    volumes: Sequence[Mapping[str, Any]],
+    *,
+    home: Path,
+    owner_did: str,
+    allowances: Collection[str],
+    make: bool = True,
 ) -> tuple[Mount, ...]:
-    """Create the folders of an allocation's volumes (V1 items), and return their mounts.
+    """Create the folders of an allocation's volumes (V1 items), and return their mounts. Without `make`, only check.
 
     ExecutorError `confinement` for a path outside the owner's folder, and `start_failed` for an unsupported volume.
     """
-    return tuple(_mount(volume, home, owner_did, allowances) for volume in volumes)
+    return tuple(_mount(volume, home, owner_did, allowances, make) for volume in volumes)
 
 
-def named_folder(home: Path, owner_did: str, name: str) -> Path:
-    """Return the folder of the volume `name`, and create it when it does not exist. Links are not followed."""
+def named_folder(home: Path, owner_did: str, name: str, *, make: bool = True) -> Path:
+    """Return the folder of the volume `name`, and with `make` create it if it is missing. Links are not followed."""
     if not NAME.fullmatch(name):
         detail = (
             f"the volume name {name!r} may only hold letters, digits, '.', '_' and '-', "
@@ -68,6 +73,8 @@ def named_folder(home: Path, owner_did: str, name: str) -> Path:
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     folder = owner_folder(home, owner_did)
+    if not make and not os.path.lexists(folder / name):
+        return folder / name
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
     try:
@@ -164,7 +171,9 @@ def used_bytes(
     return total
 
 
-def _mount(volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Collection[str]) -> Mount:
+def _mount(
+    volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Collection[str], make: bool
+) -> Mount:
     kind = str(volume.get("type") or "local")
     if kind != "local":
         detail = f"volume type {kind!r} is not supported on this node; use type: local with a name as src"
@@ -172,7 +181,9 @@ def _mount(volume: Mapping[str, Any], home: Path, owner_did: str, allowances: Co
     source = str(volume.get("src") or volume.get("name") or "")
     destination = str(volume.get("mount_destination") or f"/{volume.get('name', '')}")
     read_only = bool(volume.get("read_only", False))
-    folder = _source(source, home, owner_did, allowances, read_only, create=bool(volume.get("create")))
+    folder = _source(
+        source, home, owner_did, allowances, read_only, create=bool(volume.get("create")), make=make
+    )
     return Mount(
         source=folder,
         destination=_destination(destination),
@@ -199,6 +210,8 @@ def _unfilled(volume: Path) -> Path:
 def _is_empty(folder: Path) -> bool:
     try:
         return next(folder.iterdir(), None) is None
+    except FileNotFoundError:
+        return True
     except PermissionError:  # the workload has given the folder another owner
         return False
 
@@ -210,10 +223,11 @@ def _source(
     allowances: Collection[str],
     read_only: bool,
     *,
-    create: bool = False,
+    create: bool,
+    make: bool,
 ) -> Path:
     if "/" not in source:
-        return named_folder(home, owner_did, source)
+        return named_folder(home, owner_did, source, make=make)
     if not source.startswith("/") or ".." in source.split("/"):
         raise ExecutorError(
             Cause.CONFINEMENT, f"volume source {source!r} is neither a name nor a plain absolute path"
@@ -221,7 +235,7 @@ def _source(
     folder = owner_folder(home, owner_did)
     path = Path(source)
     if path.parent == folder:
-        return named_folder(home, owner_did, path.name)
+        return named_folder(home, owner_did, path.name, make=make)
     needed = for_path(source, read_only=read_only)
     if not covers(allowances, needed):
         detail = f"volume source {source!r} is a path of the host; use a name, or {Way().to(needed)}"
@@ -249,6 +263,8 @@ def _source(
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     if create and not read_only:
+        if not make:
+            return resolved
         # A person who may write to this path may also make it.
         with suppress(OSError):
             resolved.mkdir(parents=True, exist_ok=True)

@@ -11,7 +11,7 @@ from deployments.models import Allocation, DeploymentEvent
 from deployments.services.advance import deployment_advance
 from node.volume.services import volume_begin, volume_mounted
 from tests.unit.deployments import world
-from workers.allocation import services as run
+from workers.allocation import disks
 from workers.executors.base import Cause
 from workers.executors.docker.usage import fullest_folder
 
@@ -48,17 +48,17 @@ def row(db: None, monkeypatch: pytest.MonkeyPatch) -> Allocation:
     found = deployment.allocations.get()
     volume = volume_mounted(node, owner=owner, folder="f", name="data", now=timezone.now())
     volume_begin(volume.pk, found.pk)
-    monkeypatch.setattr(run, "collect", lambda execution_id: None)
+    monkeypatch.setattr(disks, "collect", lambda execution_id: None)
     return found
 
 
 def looked(row: Allocation, monkeypatch: pytest.MonkeyPatch, own: float, in_volumes: float = 0.0) -> Engine:
     engine = Engine(int(own * GIB))
-    monkeypatch.setattr(run, "executor_of", lambda allocation: engine)
+    monkeypatch.setattr(disks, "executor_of", lambda allocation: engine)
     for volume in row.node.volumes.all():
         volume.charges = {row.pk: int(in_volumes * GIB)}
         volume.save()
-    run.enforce_disk(row, int(in_volumes * GIB))
+    disks.enforce_disk(row, int(in_volumes * GIB))
     return engine
 
 
@@ -99,9 +99,9 @@ def test_the_one_furthest_over_ends_when_the_offer_is_full(
     row: Allocation, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine = Engine(0)
-    monkeypatch.setattr(run, "executor_of", lambda allocation: engine)
+    monkeypatch.setattr(disks, "executor_of", lambda allocation: engine)
     offered = row.node.onboarding.disk_bytes
-    run.relieve_disk(row.node, {row: offered})
+    disks.relieve_disk(row.node, {row: offered})
     assert engine.killed == ""
-    run.relieve_disk(row.node, {row: offered + 1})
+    disks.relieve_disk(row.node, {row: offered + 1})
     assert "furthest over its 1 GiB" in engine.killed

@@ -16,7 +16,6 @@ from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.members.container import BUILD
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import Piece
 from deployments.outside import Command, Terminal
@@ -42,13 +41,12 @@ from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Input
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.access import Private
-from workers.executors.docker.images.base import REFERENCE, REPOSITORY
-from workers.executors.docker.images.build import Builder
+from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.build_log import BuildLog, with_build
-from workers.executors.docker.images.checks import ready
 from workers.executors.docker.images.exchange import awaited
 from workers.executors.docker.images.platforms import platforms
 from workers.executors.docker.images.stock import Stock
+from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
 from workers.executors.docker.network import Networks
 from workers.executors.docker.nvidia import Driver
@@ -58,7 +56,9 @@ from workers.executors.docker.rules import state
 from workers.executors.docker.rules.healthcheck import image_check
 from workers.executors.docker.rules.limits import LIMITS
 from workers.executors.docker.starting import volumes
+from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
+from workers.executors.docker.starting.trial import try_out
 from workers.executors.docker.usage import Meter
 
 LISTED_STATES = ("created", "dead", "removing")
@@ -91,9 +91,16 @@ class DockerExecutor(Defaults):
         self.stock = Stock(self._engine, node_did, self._private)
         self._networks = Networks(self._engine, node_did, home)
         self._built = home / "work" / "built"
-        self._builder = Builder(self._engine, self._networks, home, self._private, self._base)
+        self._images = Images(
+            self._engine,
+            self._networks,
+            home,
+            self._private,
+            own=self.own_image,
+            make_own=self._make_own_image,
+        )
+        self._preparations = Preparations(home / "work" / "prepared", self._forget)
         self._bind_address = bind_address
-        self._base_checked = False
         self._meter = Meter(self._engine)
         self._external = ExternalContainers(self._engine)
 
@@ -110,31 +117,29 @@ class DockerExecutor(Defaults):
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
         return replace(found, platforms=platforms(self._engine), unlimited=unlimited)
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Pull or build the image, and let the engine check the options, the user and the command."""
+        self._admit(request)
+        with self._preparations.preparing(request):
+            with BuildLog(self._built / self._container(request.execution_id), starts=False) as log:
+                request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
+            try_out(self._engine, request, self.driver, partial(self._images.obtain, request))
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start the container, or adopt it when it exists. A failed start leaves nothing behind."""
-        if request.node_did != self._node_did:
-            raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
-        spec.refuse_unconfined(request)
-        if str(request.params.get("image")) == self.own_image and not self._base_checked:
-            # This replaces an image that an older release made, or that holds older programs of the machine.
-            self._obtain_image(request)
-            self._base_checked = True
-        with BuildLog(self._built / self._container(request.execution_id)) as log:
-            if request.params.get(BUILD):
-                request, image = self._builder.built(request, log)
-            else:
-                image = self._image(request)
+        self._admit(request)
+        with BuildLog(self._built / self._container(request.execution_id), starts=True) as log:
+            request, image = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             if paths := volumes.declared(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
             self._launch(request, image)
+        self._preparations.started(request)
         return self.inspect(request.execution_id)
 
-    def _image(self, request: ExecutionRequest) -> Mapping[str, Any]:
-        """Return the engine's document of an image that the owner may use; nothing for the product's own."""
-        name = str(request.params.get("image"))
-        # Some engines find an image by its digest alone, whatever the name before it is.
-        own = name.startswith(REPOSITORY) and "@" not in name
-        return {} if own else ready(self._engine, request, self._private)
+    def _admit(self, request: ExecutionRequest) -> None:
+        if request.node_did != self._node_did:
+            raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
+        spec.refuse_unconfined(request)
 
     def _launch(self, request: ExecutionRequest, image: Mapping[str, Any]) -> None:
         launch = Launch(
@@ -144,7 +149,7 @@ class DockerExecutor(Defaults):
             request,
             bind_address=self._bind_address,
             image_id=image.get("Id", ""),
-            obtain_image=lambda: self._obtain_image(request),
+            obtain_image=partial(self._images.obtain, request),
             record=lambda container: self._record(request, container),
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
@@ -262,12 +267,13 @@ class DockerExecutor(Defaults):
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Remove the deployment's network, and its containers but the `kept`. ExecutorError while some run."""
+        self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
         self._networks.remove(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
-        """Return the ids of the deployments that still have a network here."""
-        return self._networks.deployments(node_did)
+        """Return the ids of the deployments that still have a network or a preparation here."""
+        return list(dict.fromkeys([*self._networks.deployments(node_did), *self._preparations.deployments()]))
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
@@ -347,27 +353,15 @@ class DockerExecutor(Defaults):
             self._engine, node_did, ended, stop, ended_now=ended_now, executor=self.name, execution_of=of
         )
 
-    def _obtain_image(self, request: ExecutionRequest) -> None:
-        name = str(request.params.get("image") or "")
-        if not name.startswith(REPOSITORY):
-            ready(self._engine, request, self._private)  # the image vanished after the check in `start`
-            return
+    def _make_own_image(self, request: ExecutionRequest) -> None:
         pull.obtain(
             self._engine,
-            name,
+            str(request.params.get("image") or ""),
             lock_path=self._image_lock,
             timeout_s=NUMBERS.docker_pull_timeout_s,
             progress=request.progress,
             cancelled=request.cancelled,
         )
-
-    def _base(self, request: ExecutionRequest) -> Mapping[str, Any]:
-        """Return the engine's document of an image on which a build rests."""
-        if found := self._image(request):
-            return found
-        self._obtain_image(request)
-        with self._engine.errors("looking for the image"):
-            return dict(self._engine.client().inspect_image(request.params["image"]))  # type: ignore[no-untyped-call]
 
     def _record(self, request: ExecutionRequest, container: str) -> None:
         """Record the output of a task, because a person may need every byte of it and without delay."""

@@ -19,14 +19,15 @@ from workers.executors.process.cgroups import Group
 from workers.executors.process.entry import STAGE
 from workers.executors.process.sandbox import (
     INNER_ID,
-    PATH,
     SHARED_SETTINGS,
+    SYSTEM_FOLDERS,
     Inside,
     bind,
     command_line,
     system,
 )
 from workers.executors.process.state import Folder
+from workers.executors.rules import PATH, is_below, no_command, places_of
 
 # Each owner gets an unprivileged id, far from the ids that distributions assign.
 FIRST_ID: Final = 0x7000_0000
@@ -64,6 +65,23 @@ def check(request: ExecutionRequest) -> None:
     environment_of(request.params)
     if faults:
         raise ExecutorError(Cause.START_FAILED, "; ".join(faults))
+
+
+def demand_command(request: ExecutionRequest) -> None:
+    """Raise ExecutorError if the machine has no such program, and neither a mount nor a script can bring it."""
+    program, given = command_of(request.params)[0], ["/proc", *(one.destination for one in request.mounts)]
+    places = places_of(program, environment_of(request.params)["PATH"], _directory(request.params))
+    if request.scripts or any(is_below(place, given) for place in places):
+        return
+    # The answer must not tell which files the machine has outside the sandbox.
+    seen = [os.path.normpath(one) for one in places if is_below(one, (*SYSTEM_FOLDERS, *SHARED_SETTINGS))]
+    if not any(map(os.path.lexists, seen)):
+        raise no_command(program)
+
+
+def _directory(params: Mapping[str, Any]) -> str:
+    said = str(params.get("working_directory") or "")
+    return said if said.startswith("/") else os.path.normpath(f"/work/{said}")
 
 
 def command_of(params: Mapping[str, Any]) -> list[str]:
@@ -140,9 +158,7 @@ def prepare(
         links=links,
         command=command_of(request.params),
         environment=environment_of(request.params),
-        directory=os.path.normpath(f"/work/{request.params.get('working_directory') or ''}")
-        if not str(request.params.get("working_directory") or "").startswith("/")
-        else str(request.params["working_directory"]),
+        directory=_directory(request.params),
         root=f"{STAGE}/root" if ids else str(folder.path / "root"),
     )
     return {

@@ -66,18 +66,26 @@ class ProcessExecutor(Defaults):
         """Say whether this machine can make sandboxes, by making one from time to time."""
         return self.probe.availability()
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Check the options, the machine and the command. A sandbox needs nothing slow."""
+        self._admit(request)
+        build.demand_command(request)
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the attempt in a sandbox, or adopt it. Returns once the command runs or has ended."""
-        build.check(request)
-        available = self.availability()
-        if not available.available:
-            detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
-            raise ExecutorError(Cause.CONFINEMENT, detail)
+        self._admit(request)
         request.progress("sandbox")
         try:
             return self._start(request, self.probe.backend)
         except cgroups.GroupsLacking as error:
             raise ExecutorError(Cause.CONFINEMENT, f"{error}. {cgroups.remedy()}") from None
+
+    def _admit(self, request: ExecutionRequest) -> None:
+        build.check(request)
+        available = self.availability()
+        if not available.available:
+            detail = f"no sandbox can be made here: {available.detail}. {available.hint}"
+            raise ExecutorError(Cause.CONFINEMENT, detail)
 
     def _start(self, request: ExecutionRequest, backend: str) -> Execution:
         folder = Folder.of(self.root, request.execution_id)

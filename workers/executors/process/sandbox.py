@@ -19,7 +19,6 @@ from typing import Final
 from workers.executors.process.scripts import INIT, MOUNTS
 
 INNER_ID: Final = 65_534
-PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 SYSTEM_FOLDERS: Final = (
     "/usr",
     "/bin",

@@ -19,6 +19,7 @@ from workers.executors.process.executor import PROBES, ProcessExecutor
 from workers.executors.process.state import node_hash
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
+from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.guest import disks_of, firmware_of, qemu, seed_of
 
@@ -57,20 +58,14 @@ class SandboxedVmExecutor(ProcessExecutor):
         platforms = [ALONE, UEFI] if uefi() else [ALONE]
         return replace(found, version=version, platforms=platforms) if found.available else found
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Check the images of the guest's disks, and that QEMU can run in a sandbox."""
+        demand_images(request)
+        super().prepare(_in_sandbox(request))
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""
-        if request.ports or request.params.get("expose"):
-            detail = "a virtual machine has no network on this node, because Docker is missing: leave its ports out"
-            raise ExecutorError(Cause.START_FAILED, detail)
-        seed = dict(seed_of(request))
-        line = [
-            *("sh", "-c", image.START_GUEST, "start-guest"),
-            *(word for disk in disks_of(request) for word in disk),
-            "--",
-            *qemu(request, kvm=False, seeded=bool(seed), folder=WORK),
-        ]
-        environment = {"GUEST": WORK} | seed | firmware_of(request)
-        return super().start(replace(request, params={"cmd": line, "environment": environment}))
+        return super().start(_in_sandbox(request))
 
     def open_terminal(self, execution_id: str, command: Command) -> Terminal:
         """Run a command through the guest agent."""
@@ -99,3 +94,21 @@ class SandboxedVmExecutor(ProcessExecutor):
                 asking.close()
 
         return Agent(run, execution_id, self._locks)
+
+
+def _in_sandbox(request: ExecutionRequest) -> ExecutionRequest:
+    """Return the request for the sandbox with the guest."""
+    if request.ports or request.params.get("expose"):
+        detail = (
+            "a virtual machine has no network on this node, because Docker is missing: leave its ports out"
+        )
+        raise ExecutorError(Cause.START_FAILED, detail)
+    seed = dict(seed_of(request))
+    line = [
+        *("sh", "-c", image.START_GUEST, "start-guest"),
+        *(word for disk in disks_of(request) for word in disk),
+        "--",
+        *qemu(request, kvm=False, seeded=bool(seed), folder=WORK),
+    ]
+    environment = {"GUEST": WORK} | seed | firmware_of(request)
+    return replace(request, params={"cmd": line, "environment": environment})

@@ -23,6 +23,7 @@ from workers.executors.docker.network import locked
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
 from workers.executors.vm.console import Console
+from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.guest import in_container
 from workers.probes.kvm import group_of_kvm
@@ -46,6 +47,11 @@ class VmExecutor(DockerExecutor):
         way = "with KVM" if kvm else "on an emulated processor"
         platforms = [name for name, there in ((KVM, kvm), (UEFI, uefi())) if there]
         return replace(found, version=f"QEMU {image.version()} {way}", platforms=platforms)
+
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Check the images of the guest's disks, and make the image with QEMU."""
+        demand_images(request)
+        super().prepare(in_container(request, kvm_group=self._kvm_group))
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Start the guest, or adopt it when it exists."""
@@ -109,7 +115,7 @@ class VmExecutor(DockerExecutor):
         """Return nothing: the executor `docker` lists them."""
         return []
 
-    def _obtain_image(self, request: ExecutionRequest) -> None:
+    def _make_own_image(self, request: ExecutionRequest) -> None:
         request.progress("building the image")
         with (
             locked(self._image_lock),

@@ -40,7 +40,7 @@ ACTED_ON = {
     "nodes.*.peer": ("deployments/bids/services/bidding.py", "asked.peer"),
     "nodes.*.failure_recovery": ("deployments/nodes/services/redeploy.py", "failure_recovery"),
     "allocations.*.type": ("deployments/allocation/services/lifecycle.py", "allocation.type"),
-    "allocations.*.executor": ("workers/allocation/services.py", "allocation.executor"),
+    "allocations.*.executor": ("workers/allocation/request.py", "allocation.executor"),
     "allocations.*.execution": ("workers/allocation/request.py", "spec.execution.params"),
     "allocations.*.dns_name": ("workers/allocation/request.py", "dns_name"),
     "allocations.*.volume": ("workers/volume/folders.py", "mount_destination"),

@@ -64,6 +64,10 @@ class FakeEngine:
         if self.meanwhile:
             self.meanwhile.pop()()
 
+    def prepare(self, request: ExecutionRequest) -> None:
+        """Need only an engine that answers."""
+        self._call()
+
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start, or adopt."""
         self._call()

@@ -19,17 +19,20 @@ from workers.executors.process import logs as files
 from workers.executors.process.shim import Log
 from workers.log import files as logfiles
 
-FAILED = "failed"
+# This file says that the log of no container follows: the start has failed, or is still to come.
+ALONE = "alone"
 
 
 class BuildLog:
     """Writes the output of one build, as the stream stderr. There is no file before the first text.
 
     The log is open until the container runs, so that a reader who follows it finds the container behind it.
+    Without `starts`, the image is only prepared.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, starts: bool) -> None:
         self.folder = folder
+        self._starts = starts
         self._log: Log | None = None
         self._lock = -1
 
@@ -37,13 +40,14 @@ class BuildLog:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if kind is None:
-            (self.folder / FAILED).unlink(missing_ok=True)
+        runs = self._starts and kind is None
+        if runs:
+            (self.folder / ALONE).unlink(missing_ok=True)
         if self._log is None:
             return
         self._log.close()
-        if kind is not None:
-            (self.folder / FAILED).touch()
+        if not runs:
+            (self.folder / ALONE).touch()
         (self.folder / WHOLE).touch()
         os.close(self._lock)
 
@@ -68,15 +72,15 @@ def with_build(
     recording = Recording(folder)
     if query.follow and recording.grows:
         yield from files.read(folder, query, ended=lambda: not recording.grows, stopped=stopped)
-        if not stopped() and not (folder / FAILED).exists():
+        if not stopped() and not (folder / ALONE).exists():
             yield from rest(replace(query, tail=None))
         return
-    failed, tail = recording.grows or (folder / FAILED).exists(), query.tail
-    if tail is not None and not failed:
+    alone, tail = recording.grows or (folder / ALONE).exists(), query.tail
+    if tail is not None and not alone:
         last = rest(replace(query, follow=False))
         tail = max(tail - sum(piece[2].count(b"\n") for batch in last for piece in batch), 0)
     yield from logfiles.read(
         folder, query.stream, tail=tail, since_ns=query.since_ns, until_ns=query.until_ns
     )
-    if not failed:
+    if not alone:
         yield from rest(query)

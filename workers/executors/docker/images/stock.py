@@ -34,6 +34,7 @@ class Seen:
 
     image_id: str
     names: tuple[str, ...]
+    digests: tuple[str, ...] = ()
     size_bytes: int
     layers: tuple[Layer, ...]
     created_at: datetime
@@ -108,6 +109,7 @@ class Stock:
         return Seen(
             image_id=key,
             names=names,
+            digests=tuple(item.get("RepoDigests") or ()),
             size_bytes=size,
             layers=(self._layers.get(key) or self._layers_of(key, size)) if shared else (),
             created_at=datetime.fromtimestamp(int(item.get("Created") or 0), UTC),

@@ -33,7 +33,7 @@ WRAPPER = f"/{FOLDER}/run"
 GO_FOLDER = 1 << 31
 # The label of a container that further attempts may use, with the fingerprint of what it was created for.
 KEPT = f"{LABEL}.kept"
-# The executor in the labels of a container through which files are only copied.
+# The executor in the labels of a container that never starts, such as one through which files are copied.
 PASSING = "none"
 
 

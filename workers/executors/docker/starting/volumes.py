@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from typing import Any
 
 from docker.errors import NotFound
@@ -115,14 +115,22 @@ def _drain(content: Iterable[bytes]) -> None:
         continue
 
 
-@contextmanager
-def _unstarted(engine: Engine, like: Mapping[str, Any], *mounts: Mapping[str, str]) -> Iterator[str]:
-    """Give a container of the same image that never starts. If the worker is killed, it goes with the deployment."""
-    client, marks = engine.client(), like["Config"]["Labels"]
-    labels = {key: marks[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {EXECUTOR: PASSING}
+def _unstarted(
+    engine: Engine, like: Mapping[str, Any], *mounts: Mapping[str, str]
+) -> AbstractContextManager[str]:
+    """Give a container of the same image that never starts."""
     host = {"Mounts": mounts, "NetworkMode": "none"}
-    document = {"Image": like["Image"], "Cmd": ["-"], "Labels": labels, "HostConfig": host}
-    made = str(client.create_container_from_config(document)["Id"])  # type: ignore[no-untyped-call]
+    return passing(
+        engine, {"Image": like["Image"], "Cmd": ["-"], "Labels": like["Config"]["Labels"], "HostConfig": host}
+    )
+
+
+@contextmanager
+def passing(engine: Engine, document: Mapping[str, Any]) -> Iterator[str]:
+    """Give a container that is no execution and never starts. If the worker is killed, it goes with the deployment."""
+    client, marks = engine.client(), document["Labels"]
+    labels = {key: marks[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {EXECUTOR: PASSING}
+    made = str(client.create_container_from_config({**document, "Labels": labels})["Id"])  # type: ignore[no-untyped-call]
     try:
         yield made
     finally:

@@ -1,0 +1,291 @@
+"""An allocation is prepared without being started: on the real engine, with the worker's turns taken by hand."""
+
+from __future__ import annotations
+
+import shutil
+import time
+import uuid
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from django.conf import settings
+from django.db import connection
+from django.utils import timezone
+from docker import DockerClient
+
+from capabilities.models import Identity
+from deployments.allocation.services.lifecycle import allocations_stop, with_all
+from deployments.files.services import store_of
+from deployments.logs.rules.query import LogQuery
+from deployments.models import Allocation, Deployment, Secret
+from deployments.rules import states
+from deployments.secret.services import secret_set
+from deployments.services.stop import stop_ask
+from dmsweb.cli.files.scan import scan
+from node.models import Volume
+from node.workers.claims import take
+from tests.integration.docker_registry import Registry, push, registry
+from tests.integration.docker_rig import wait_for
+from tests.integration.turns import Site, container, row, site
+from tests.unit.deployments import world
+from workers.allocation import reconciliation
+from workers.allocation.preparation import prepare
+from workers.allocation.services import prepare_claimed
+from workers.executors.docker.images.access import OWNER
+from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.images.steps import label_of
+from workers.files import fetching
+from workers.files.store import Store
+from workers.image import cleaning
+from workers.log.source import AllocationLogs
+from workers.volume.folders import volume_names
+
+pytestmark = pytest.mark.django_db(transaction=True)
+__all__ = ["site"]
+
+Tree = dict[str, Any]
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory: pytest.TempPathFactory, docker_client: DockerClient) -> Iterator[Registry]:
+    with registry(tmp_path_factory.mktemp("registry")) as made:
+        yield made
+        for found in docker_client.images.list():
+            if any(name.startswith(f"{made.host}/") for name in found.attrs["RepoDigests"]):
+                docker_client.images.remove(str(found.id), force=True)
+
+
+@pytest.fixture
+def owner(site: Site, docker_client: DockerClient) -> Iterator[Identity]:
+    site.owner = world.make_owner()
+    yield site.owner
+    for execution in site.docker.executions(site.node.identity.did):
+        site.docker.remove(execution.execution_id)
+    for image in docker_client.images.list(filters={"label": f"{OWNER}={label_of(site.owner.did)}"}):
+        docker_client.images.remove(str(image.id), force=True)
+
+
+@pytest.fixture
+def uploaded(owner: Identity, tmp_path: Path) -> Callable[[str, str], str]:
+    """Return a function that uploads a folder with one file, and returns its digest."""
+
+    def upload(name: str, text: str) -> str:
+        top, files = tmp_path / uuid.uuid4().hex, store_of(owner)
+        top.mkdir()
+        (top / name).write_text(text)
+        digest = scan(top, lambda _, data: files.add(data)).digest
+        files.complete(digest)
+        return digest
+
+    return upload
+
+
+def app(*command: str, volume: tuple[Tree, ...] = (), **execution: Any) -> Tree:
+    tree = container(*command, depends_on=["gate"], volume=list(volume))
+    tree["execution"] |= execution
+    return tree
+
+
+def claimed(site: Site, tree: Tree) -> Allocation:
+    """Return an allocation without an attempt: it waits for another one, which starts with the worker's next turn."""
+    deployment = site.deploy({"gate": container("sleep", "600"), "app": tree})
+    rows = deployment.allocations.filter(name="app")
+    token = take(rows, now=timezone.now(), lease_s=60)
+    allocation = with_all(rows).get()
+    allocation.claim = token
+    assert (allocation.status, allocation.attempt, allocation.execution_id) == ("pending", 0, "")
+    return allocation
+
+
+def start(site: Site, allocation: Allocation) -> None:
+    allocation.release()
+    site.until(Allocation.objects.filter(pk=allocation.pk, status="running").exists, "the start")
+
+
+def log(allocation: Allocation, **query: Any) -> str:
+    return b"".join(AllocationLogs().read(allocation.pk, LogQuery(**query))).decode()
+
+
+def sh(site: Site, allocation: Allocation, line: str) -> str:
+    key = Allocation.objects.get(pk=allocation.pk).execution_id
+    code, said = site.docker.run_inside(key, ["sh", "-c", line], timeout_s=30, max_bytes=999)
+    assert code == 0, said
+    return said.decode()
+
+
+def failure(allocation: Allocation) -> Allocation:
+    assert not prepare_claimed(allocation)
+    ended = Allocation.objects.get(pk=allocation.pk)
+    assert (ended.status, ended.lease_until) == ("failed", None)
+    assert list(ended.attempts.values_list("number", "cause", "started_at")) == [(1, ended.reason, None)]
+    return ended
+
+
+def left_for_builds() -> list[Path]:
+    return [one for name in ("built", "prepared") for one in settings.DMS_HOME.path("work", name).glob("*")]
+
+
+def test_a_missing_image_ends_the_allocation_with_its_cause(site: Site, store: Registry) -> None:
+    assert failure(claimed(site, app("true", image=f"{store.host}/no/such:1"))).reason == "image_missing"
+
+
+def test_a_secret_that_was_deleted_ends_the_allocation(site: Site, owner: Identity) -> None:
+    secret_set("token", b"value", owner=owner, team=None, by=owner)
+    allocation = claimed(site, app("true", environment=["TOKEN=${secret:token}"]))
+    Secret.objects.all().delete()
+    assert "there is no secret 'token'" in failure(allocation).detail
+
+
+def test_the_log_has_the_output_of_a_failed_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
+    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo mistake $((6 * 7)); false\n")
+    ended = failure(claimed(site, app("true", image="app", build={"context": folder})))
+    assert ended.reason == "build_failed"
+    assert "mistake 42\n" in log(ended) and "mistake 42\n" in log(ended, follow=True)
+    assert not list(settings.DMS_HOME.path("work", "built").glob("*"))
+
+
+def test_a_start_uses_the_prepared_build_and_its_log_goes_on(
+    site: Site, uploaded: Callable[[str, str], str], docker_client: DockerClient
+) -> None:
+    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
+    build = {"context": folder, "no_cache": True}
+    allocation = claimed(site, app("sh", "-c", "echo serves; sleep 600", image="app", build=build))
+    followed, until = bytearray(), time.monotonic() + 60
+
+    def follow() -> None:
+        def enough() -> bool:
+            return b"serves\n" in followed or time.monotonic() > until
+
+        for chunk in AllocationLogs().read(allocation.pk, LogQuery(follow=True), stopped=enough):
+            followed.extend(chunk)
+        connection.close()
+
+    with ThreadPoolExecutor() as pool:
+        following = pool.submit(follow)
+        assert prepare_claimed(allocation)
+        assert allocation.held().filter(status="pending", attempt=0, execution_id="").exists()
+        assert not docker_client.containers.list(
+            all=True, filters={"label": f"dms.node={site.node.identity.did}"}
+        )
+        built = log(allocation)
+        assert "built 42\n" in built and log(allocation, tail=1) == "built 42\n"
+        wait_for(lambda: b"built 42\n" in followed, "the output of the build")
+        since = time.time()
+        start(site, allocation)
+        following.result()
+    assert followed.decode() == log(allocation) == f"{built}serves\n"
+    mine = {"type": "image", "label": f"{OWNER}={label_of(allocation.owner.did)}"}
+    assert not list(docker_client.events(since=f"{since:f}", until=f"{time.time():f}", filters=mine))
+
+
+def test_a_build_that_never_starts_leaves_only_its_log(
+    site: Site, uploaded: Callable[[str, str], str]
+) -> None:
+    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo built $((6 * 7))\n")
+    allocation = claimed(site, app("true", image="app", build={"context": folder}))
+    prepare(allocation)
+    allocation.release()
+    assert left_for_builds()
+    stop_ask(allocation.deployment, "enough")
+    site.until(Deployment.objects.filter(status__in=states.TERMINAL).exists, "the end")
+    reconciliation.compare(site.node)
+    assert not left_for_builds()
+    assert "built 42\n" in log(allocation) and "built 42\n" in log(allocation, follow=True)
+
+
+@pytest.mark.parametrize("by", ["tag", "digest"])
+def test_cleaning_keeps_a_prepared_image(
+    site: Site, store: Registry, docker_client: DockerClient, by: str
+) -> None:
+    name = f"{store.host}/{by}:1"
+    push(docker_client, name)
+    site.node.executors = {"docker": {"available": True}}
+    cleaning.turn(site.node)  # or the site would take the push for a load by hand
+    if by == "digest":
+        name = f"{store.host}/{by}@{docker_client.api.inspect_distribution(name)['Descriptor']['digest']}"
+    # The image has no program, so a file brings one.
+    prepare(
+        claimed(site, app("/tool", image=name, files=[{"path": "/tool", "content": "#!", "mode": "755"}]))
+    )
+    assert cleaning.turn(site.node, lacking=1 << 62) == 0
+    Allocation.objects.update(status="terminated")
+    assert cleaning.turn(site.node, lacking=1 << 62) > 0
+
+
+def test_a_start_fetches_no_prepared_file_again(
+    site: Site,
+    owner: Identity,
+    uploaded: Callable[[str, str], str],
+    monkeypatch: pytest.MonkeyPatch,
+    tmp_path: Path,
+) -> None:
+    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nCOPY . /built\n")
+    files = [{"path": "/shared", "bundle": folder}, {"path": "/own", "bundle": folder, "read_only": False}]
+    allocation = claimed(site, app("sleep", "600", image="app", build={"context": folder}, files=files))
+    elsewhere, asked = Store(Path(shutil.move(store_of(owner).root, tmp_path / "elsewhere"))), []
+
+    def fetch(digest: str, groups: list[list[str]]) -> Iterator[bytes]:
+        asked.append(groups)
+        return (elsewhere.read(part) for group in groups for part in group)
+
+    monkeypatch.setattr(fetching, "source_of", lambda _: SimpleNamespace(name="another site", fetch=fetch))
+    prepare(allocation)
+    assert asked
+    asked.clear()
+    start(site, allocation)
+    assert not asked
+    assert sh(site, allocation, "cat /built/Dockerfile /shared/Dockerfile /own/Dockerfile").count("FROM") == 3
+
+
+def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) -> None:
+    folder = uploaded("Dockerfile", f"FROM {REFERENCE}\nRUN echo begun $((6 * 7)); sleep 600\n")
+    allocation = claimed(site, app("true", image="app", build={"context": folder}))
+
+    def work() -> bool:
+        with closing(connection):
+            return prepare_claimed(allocation)
+
+    with ThreadPoolExecutor() as pool:
+        working = pool.submit(work)
+        try:
+            wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
+        finally:
+            allocations_stop([allocation])
+        assert not working.result()
+    ended = Allocation.objects.get(pk=allocation.pk)
+    assert (ended.status, ended.reason) == ("terminated", "stopped")
+    assert "begun 42\n" in log(ended)
+
+
+def test_what_runs_on_the_same_volume_is_not_disturbed(
+    site: Site, uploaded: Callable[[str, str], str]
+) -> None:
+    def version(text: str, *names: str) -> Tree:
+        volumes = tuple({"type": "local", "src": name, "mount_destination": f"/{name}"} for name in names)
+        files = [{"path": "/data", "bundle": uploaded("page", text), "read_only": False}]
+        return app("sleep", "600", volume=volumes, files=files, unnamed_volumes=[f"/cache-{text}"])
+
+    old = claimed(site, version("old", "data"))
+    start(site, old)
+    running = row(old.deployment, "app").execution_id
+
+    def seen() -> object:
+        rows = list(Volume.objects.order_by("name").values_list("name", "charges"))
+        folders = volume_names(settings.DMS_HOME.root, old.owner.did)
+        return site.docker.inspect(running), sh(site, old, "ls -lAi /data; cat /data/page"), rows, folders
+
+    before = seen()
+    new = claimed(site, version("new", "other", "more"))
+    # Only a deployment that replaces the writer of a volume may name it.
+    new.spec["volume"][0] = old.spec["volume"][0]
+    new.save(update_fields=["spec"])
+    assert prepare_claimed(new)
+    assert seen() == before
+    stop_ask(old.deployment, "replaced")
+    start(site, new)
+    assert sh(site, new, "cat /data/page") == "new"

@@ -1,0 +1,29 @@
+"""Gets an allocation everything that can fail before it runs, while what it replaces still runs."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.members.container import BUILD
+from deployments.models import Allocation
+from workers.allocation.attempts import upcoming
+from workers.allocation.request import executor_of, request_of
+from workers.files.fetching import with_files
+from workers.image.cleaning import with_room
+from workers.log.source import Attempt, keep_logs
+from workers.secret.fetching import with_secrets
+
+
+def prepare(allocation: Allocation) -> None:
+    """Bring the files, the secrets and the image of a claimed allocation to this node, and check what its start needs.
+
+    Its next attempt is not open yet. Volumes and ports stay untouched, and a repetition is harmless. Raise
+    ExecutorError with a named cause, Awaited if its secrets cannot be had now, and Interrupted if the claim is lost.
+    """
+    attempt = upcoming(allocation)
+    request = with_secrets(with_files(request_of(attempt, make_folders=False), attempt), attempt)
+    with_room(attempt.node, partial(executor_of(attempt).prepare, request))
+    if request.params.get(BUILD) and Attempt(attempt, attempt.attempt).wrote():
+        keep_logs(attempt)  # it may never start
+    attempt.renew(NUMBERS.step_lease_s, progress="")

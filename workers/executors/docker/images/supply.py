@@ -1,0 +1,79 @@
+"""Gives a request its image: one from a registry, one that the node builds for the owner, or the product's own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from deployments.ensemble.members.container import BUILD
+from deployments.image.rules import ALWAYS
+from workers.executors.base import ExecutionRequest
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.images.access import Private
+from workers.executors.docker.images.base import REPOSITORY
+from workers.executors.docker.images.build import Builder
+from workers.executors.docker.images.build_log import BuildLog
+from workers.executors.docker.images.checks import ready
+from workers.executors.docker.network import Networks
+
+
+class Images:
+    """The images of one executor. `make_own` brings the product's image, whose name is `own`, up to date."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        networks: Networks,
+        home: Path,
+        private: Private,
+        *,
+        own: str,
+        make_own: Callable[[ExecutionRequest], None],
+    ) -> None:
+        self._engine = engine
+        self._private = private
+        self._builder = Builder(engine, networks, home, private, self._base)
+        self._own = own
+        self._make_own = make_own
+        self._own_checked = False
+
+    def provide(
+        self, request: ExecutionRequest, log: BuildLog, *, prepared: bool = False
+    ) -> tuple[ExecutionRequest, Mapping[str, Any]]:
+        """Return the request with the name of its image, and the engine's document of it; none of the product's own.
+
+        `prepared`: the registry has been asked for this attempt, so it is asked again only if the image is gone.
+        """
+        if request.params.get(BUILD):
+            return self._builder.built(request, log)
+        if str(request.params.get("image")) == self._own and not self._own_checked:
+            # This replaces an image that an older release made, or that holds older programs of the machine.
+            self._make_own(request)
+            self._own_checked = True
+        if prepared and request.params.get("pull_policy") == ALWAYS:
+            return request, self._allowed(replace(request, params={**request.params, "pull_policy": ""}))
+        return request, self._allowed(request)
+
+    def obtain(self, request: ExecutionRequest) -> None:
+        """Get an image that the engine misses although it was provided."""
+        if str(request.params.get("image") or "").startswith(REPOSITORY):
+            self._make_own(request)
+        else:
+            ready(self._engine, request, self._private)
+
+    def _allowed(self, request: ExecutionRequest) -> Mapping[str, Any]:
+        """Return the engine's document of an image that the owner may use; nothing for the product's own."""
+        name = str(request.params.get("image"))
+        # Some engines find an image by its digest alone, whatever the name before it is.
+        own = name.startswith(REPOSITORY) and "@" not in name
+        return {} if own else ready(self._engine, request, self._private)
+
+    def _base(self, request: ExecutionRequest) -> Mapping[str, Any]:
+        """Return the engine's document of an image on which a build rests."""
+        if found := self._allowed(request):
+            return found
+        self._make_own(request)
+        with self._engine.errors("looking for the image"):
+            return dict(self._engine.client().inspect_image(request.params["image"]))  # type: ignore[no-untyped-call]
