@@ -1,0 +1,116 @@
+"""The facts that an action leaves. `apply` writes the same to the rows, and wakes the workers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from datetime import datetime
+
+from deployments.engine import plan
+from deployments.engine.facts import Facts, Instance, Part, Waiting
+from deployments.remote.rules.parts import begins, state_when_told
+from deployments.rules.states import AllocationStatus, Desired, PartState, written_off
+
+Change = Callable[[Instance], Instance]
+
+
+def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
+    """Return the facts once the action is applied. The results of bids and commits are not known before."""
+    match action:
+        case plan.OnInstances():
+            return _on_instances(facts, action, now)
+        case plan.MarkLost():
+            return _with_parts(facts, [replace(facts.parts[action.site], lost_at=now)])
+        case plan.Release():
+            part = facts.parts[action.site]
+            ending = replace(
+                part, state=PartState.REVERTING, generation=part.generation + 1, stop_asked_at=now, tries=0
+            )
+            return _with_parts(facts, [ending])
+        case plan.Fail():
+            failure = action.reason
+            return replace(facts, desired=Desired.STOP, failure=failure, reason=failure, reasons=action.lines)
+        case plan.Explain():
+            return replace(facts, reason=action.reason, reasons=action.lines, bidding=Waiting())
+        case plan.Enqueue():
+            return replace(facts, queued=True, reason=action.reason, reasons=action.lines, bidding=Waiting())
+        case plan.StopPredecessors():
+            return replace(
+                facts, predecessors=tuple(replace(one, stopping=True) for one in facts.predecessors)
+            )
+    return facts
+
+
+def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
+    keys = action.keys
+    if isinstance(action, plan.Discard):
+        left = tuple(one for one in facts.instances if one.key not in keys)
+        return _told(replace(facts, instances=left), action, now)
+    if isinstance(action, plan.SwitchOver):
+        names = {one.name for one in action.instances}
+        facts = _changed(
+            facts, lambda one: _replaced(one) if one.name in names and one.key not in keys else one
+        )
+    facts = _changed(facts, lambda one: _change(facts, one, action) if one.key in keys else one)
+    return facts if isinstance(action, plan.Start | plan.WriteOff) else _told(facts, action, now)
+
+
+def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
+    # Lifting a lease asks nothing new of the instance, so it need not be confirmed again.
+    if one.site and not isinstance(action, plan.LiftLease | plan.WriteOff):
+        one = replace(one, generation=facts.parts[one.site].generation + 1)
+    match action:
+        case plan.Prepare():
+            return replace(one, desired=Desired.STANDBY)
+        case plan.SwitchOver():
+            return replace(one, desired=Desired.RUN, current=True)
+        case plan.Start():
+            return replace(one, begun=True, attempt=one.attempt + 1)
+        case plan.Resume():
+            again = replace(
+                one, status=AllocationStatus.PENDING, cause="", detail="", health="", early_ends=0
+            )
+            if one.site:
+                return replace(again, begun=False, leased=facts.version[one.name].leased_on_resume)
+            return replace(again, begun=True, attempt=one.attempt + 1)
+        case plan.Stop() | plan.Retire():
+            one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)
+            nothing_runs = one.live and not one.site and not one.begun
+            return replace(one, status=AllocationStatus.TERMINATED, cause="stopped") if nothing_runs else one
+        case plan.WriteOff():
+            status = written_off(one.desired)
+            return replace(one, status=status, cause=action.cause, detail=action.reason, desired_attempt=0)
+    return replace(one, leased=False)
+
+
+def _replaced(one: Instance) -> Instance:
+    return replace(one, desired=Desired.RETIRE, current=False)
+
+
+def _changed(facts: Facts, change: Change) -> Facts:
+    return replace(facts, instances=tuple(map(change, facts.instances)))
+
+
+def _told(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
+    """Return the facts with the next generation of each part that the action concerns."""
+    desired = wish_of(action)
+    parts = []
+    for site in {one.site for one in action.instances} - {""}:
+        part = facts.parts[site]
+        if begins(part.state, desired):
+            part = replace(part, heard_at=now, lost_at=None, stop_asked_at=None, tries=0)
+        parts.append(
+            replace(part, generation=part.generation + 1, state=state_when_told(part.state, desired))
+        )
+    return _with_parts(facts, parts)
+
+
+def wish_of(action: plan.OnInstances) -> Desired:
+    """Return what the action asks of the sites of its instances; STOP if it asks them to begin nothing."""
+    if isinstance(action, plan.Prepare):
+        return Desired.STANDBY
+    return Desired.RUN if isinstance(action, plan.SwitchOver | plan.Resume) else Desired.STOP
+
+
+def _with_parts(facts: Facts, parts: Iterable[Part]) -> Facts:
+    return replace(facts, parts={**facts.parts, **{part.site: part for part in parts}})

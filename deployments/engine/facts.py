@@ -1,0 +1,267 @@
+"""Everything that the engine knows of one deployment at one moment, as frozen values.
+
+A *wish* (`desired`) says what should be, and a *fact* what a node has reported. `observe` reads both from the rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from functools import cached_property
+from uuid import UUID
+
+from deployments.allocation.rules.health import NONE, Unwaited, ready
+from deployments.rules.reasons import Line
+from deployments.rules.states import ALLOCATION_TERMINAL, WANTED, AllocationStatus, Desired, PartState, Status
+from deployments.rules.versions import Wanted
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machine:
+    """A node that has instances. Only a node of this site is ever lost, offline or reclaimed here; see `Part`."""
+
+    id: UUID
+    name: str
+    site: str = ""  # the DID of its site; empty for this one
+    lost_at: datetime | None = None
+    offline: bool = False  # its worker has stopped on request
+    reclaimed: bool = False  # its guest hours are over, and the deployment is a guest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Instance:
+    """One allocation on one machine."""
+
+    key: str
+    name: str
+    node: str  # its ensemble node
+    machine: Machine
+    round: int  # the bidding round that placed it
+    hash: str  # of what it runs
+    level: int = 0
+    awaited_to_end: bool = False
+    fenced: bool = False  # a node of this site ends it when it is cut off
+    current: bool = True  # the allocation's id means this instance
+
+    desired: Desired
+    desired_attempt: int = 0  # above `attempt`: it is to start again
+    leased: bool = False  # its site ends it when it hears nothing of the orchestrator
+    generation: int = 0  # of its part, when its wish last changed
+
+    status: AllocationStatus = AllocationStatus.PENDING
+    attempt: int = 0
+    begun: bool = False  # its node was asked for an attempt
+    prepared: bool = False
+    health: str = NONE
+    health_detail: str = ""
+    early_ends: int = 0
+    progress: str = ""
+    cause: str = ""
+    detail: str = ""
+    exit_code: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.node}.{self.name}"
+
+    @property
+    def site(self) -> str:
+        """The DID of the site that runs it; empty for this one."""
+        return self.machine.site
+
+    @property
+    def live(self) -> bool:
+        """Whether it runs, or may do so at any moment."""
+        return self.status not in ALLOCATION_TERMINAL
+
+    @property
+    def resuming(self) -> bool:
+        """Whether it has ended, and somebody has asked to start it again."""
+        return not self.live and self.desired is Desired.RUN and self.desired_attempt > self.attempt
+
+    @property
+    def active(self) -> bool:
+        """Whether it is wanted and has not ended for good."""
+        return (self.live and self.desired in WANTED) or self.resuming
+
+    @property
+    def retired(self) -> bool:
+        """Whether it will never run again, once it has stopped."""
+        return self.desired is Desired.RETIRE
+
+    @property
+    def ready(self) -> bool:
+        """Whether what depends on it may start."""
+        return ready(self.status, self.health, self.awaited_to_end)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Part:
+    """The orchestrator's view of another site that has, or had, instances of the deployment."""
+
+    site: str
+    name: str
+    whole: bool = False  # the site runs a release that cannot change a part
+    state: PartState = PartState.WANTED
+    generation: int = 0
+    observed_generation: int = 0
+    heard_at: datetime
+    lost_at: datetime | None = None
+    stop_asked_at: datetime | None = None
+    tries: int = 0
+    trouble: str = ""
+    refusal: str = ""  # why the site did not keep its last bid
+    refusal_lines: tuple[Line, ...] = ()
+    abandoned: str = ""  # why there is no point in waiting for the site once it is lost
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Job:
+    """The provider's view of the site that orchestrates the deployment."""
+
+    whole: bool = False
+    confirmed_at: datetime
+    lease_s: float = 0.0
+    committed_until: datetime | None = None
+    parted: str = ""  # why that site may no longer have work here
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Predecessor:
+    """An unfinished deployment that this one replaces."""
+
+    id: str
+    name: str
+    stopping: bool = False
+    whole: bool = False  # it has a part on a site that cannot lend its room to a successor
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.id[:8]})"
+
+
+@dataclass(frozen=True, slots=True)
+class Open:
+    """A bidding round has begun, and is not decided."""
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """The bids cannot be decided in this step."""
+
+
+@dataclass(frozen=True, slots=True)
+class Won:
+    """The bids are decided: the machine for each ensemble node."""
+
+    machines: Mapping[str, Machine]
+
+
+@dataclass(frozen=True, slots=True)
+class Unplaced:
+    """The bids do not suffice. `may_wait`: they may later. `outage`: only an executor is missing, for a moment."""
+
+    nodes: tuple[str, ...]
+    lines: tuple[Line, ...]
+    may_wait: bool = False
+    outage: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Uncommitted:
+    """A node of this site did not keep its bid. `final`: another round would not help."""
+
+    detail: str
+    lines: tuple[Line, ...]
+    final: bool = False
+
+
+Bidding = Open | Waiting | Won | Unplaced | Uncommitted | None
+
+
+@dataclass(frozen=True, slots=True)
+class Trouble:
+    """The worst problem of a started deployment. `restless`: an instance keeps ending before it is up."""
+
+    restless: bool = False
+    text: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Facts:
+    """A deployment with its instances. Replaced instances that have ended are left out."""
+
+    id: str
+    desired: Desired = Desired.RUN
+    failure: str = ""  # why it ends as Failed
+    version: Mapping[str, Wanted]  # the allocations of the wanted version, by name
+    instances: tuple[Instance, ...] = ()  # by level
+    parts: Mapping[str, Part] = field(default_factory=dict)  # by site
+    job: Job | None = None  # only at a provider
+    predecessors: tuple[Predecessor, ...] = ()
+
+    status: Status = Status.PREPARING
+    reason: str = ""
+    reasons: tuple[Line, ...] = ()
+    changed_at: datetime  # of the status
+    begun_at: datetime  # it was submitted, or started again
+    deadline_at: datetime
+    running_at: datetime | None = None
+    ended: bool = False
+
+    round: int = 0
+    asked_at: datetime | None = None  # of the last bid request
+    bidding: Bidding = None
+    queue_wanted: bool = False
+    queued: bool = False
+    queue_until: datetime | None = None
+
+    forbidden: str = ""  # why its owner may no longer deploy
+    stalled: str = ""  # why it counts as stuck since a restart of this site
+    setbacks: int = 0  # the rounds of this launch that a provider has ended
+    unwaited: Unwaited = Unwaited()
+    trouble: Trouble = Trouble()
+
+    @property
+    def launching(self) -> bool:
+        """Whether it starts as a whole. Only then does it have a deadline, and fail with one of its instances."""
+        return self.running_at is None and self.status is not Status.UPDATING
+
+    @cached_property
+    def live(self) -> tuple[Instance, ...]:
+        """The instances that run, or may do so at any moment."""
+        return tuple(one for one in self.instances if one.live)
+
+    @cached_property
+    def active(self) -> tuple[Instance, ...]:
+        """The instances that are wanted and have not ended for good."""
+        return tuple(one for one in self.instances if one.active)
+
+    @cached_property
+    def current(self) -> Mapping[str, Instance]:
+        """The instance that the id of each allocation means, by name."""
+        return {one.name: one for one in self.instances if one.current}
+
+    @cached_property
+    def missing(self) -> tuple[str, ...]:
+        """The allocations that need an instance. One that somebody has stopped needs none until it is started."""
+        if self.job is not None:
+            return ()  # its orchestrator places them
+        placed = {
+            one.name
+            for one in self.instances
+            if not one.retired and (one.desired is Desired.STOP or not self.outdated(one))
+        }
+        return tuple(name for name in self.version if name not in placed)
+
+    def outdated(self, instance: Instance) -> bool:
+        """Say whether the wanted version has something else, or nothing, under the name of an instance."""
+        wanted = self.version.get(instance.name)
+        return self.job is None and (wanted is None or wanted.hash != instance.hash)
+
+    def confirmed(self, instance: Instance) -> bool:
+        """Say whether the site of an instance knows its wish."""
+        return not instance.site or self.parts[instance.site].observed_generation >= instance.generation
+
+    def nodes_of(self, names: tuple[str, ...]) -> tuple[str, ...]:
+        """Return the ensemble nodes of these allocations."""
+        return tuple(dict.fromkeys(self.version[name].node for name in names))

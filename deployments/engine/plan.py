@@ -1,0 +1,205 @@
+"""The plan of one step: its actions, each with its reason, and the status that follows."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import ClassVar
+
+from deployments.engine.facts import Facts, Instance, Machine
+from deployments.rules.reasons import Line
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """Something that the engine does, and why."""
+
+    verb: ClassVar[str]
+    reason: str
+
+    def __str__(self) -> str:
+        return f"{self.verb}{' ' if self.subject else ''}{self.subject}: {self.reason}"
+
+    @property
+    def subject(self) -> str:
+        """The names of what the action concerns."""
+        return ""
+
+
+@dataclass(frozen=True, slots=True)
+class OnInstances(Action):
+    """An action on instances. A changed wish reaches another site with the next generation of its part."""
+
+    instances: tuple[Instance, ...]
+
+    @property
+    def subject(self) -> str:
+        """The names of the instances."""
+        return names_of(self.instances)
+
+    @property
+    def keys(self) -> frozenset[str]:
+        """The keys of the instances."""
+        return frozenset(one.key for one in self.instances)
+
+
+class Prepare(OnInstances):
+    """Get everything that can fail before they run: image or build, files, secrets."""
+
+    verb = "prepare"
+
+
+class SwitchOver(OnInstances):
+    """Let them run, and take the place of the instances before them."""
+
+    verb = "switch over to"
+
+
+class Start(OnInstances):
+    """Ask for their first attempt on a node of this site."""
+
+    verb = "start"
+
+
+class Resume(OnInstances):
+    """Give ended instances room and another attempt, where they were."""
+
+    verb = "start again"
+
+
+class Stop(OnInstances):
+    """Stop them. Somebody may start them again."""
+
+    verb = "stop"
+
+
+class Retire(OnInstances):
+    """Stop them for good. An allocation without another instance is then missing, and is placed."""
+
+    verb = "retire"
+
+
+class Discard(OnInstances):
+    """Forget instances that only held room."""
+
+    verb = "give up the room of"
+
+
+class LiftLease(OnInstances):
+    """Let them run on even if their site hears nothing of this one."""
+
+    verb = "lift the lease of"
+
+
+@dataclass(frozen=True, slots=True)
+class WriteOff(OnInstances):
+    """Count them as ended, although their node has not said so."""
+
+    verb = "write off"
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class OnSite(Action):
+    """An action on the part that another site has."""
+
+    site: str
+    name: str
+
+    @property
+    def subject(self) -> str:
+        """The name of the site."""
+        return self.name
+
+
+class MarkLost(OnSite):
+    """Count the site as lost: its leases are certainly over."""
+
+    verb = "count as lost"
+
+
+class Release(OnSite):
+    """Tell the site that nothing is wanted of it any more."""
+
+    verb = "release"
+
+
+@dataclass(frozen=True, slots=True)
+class OnAllocations(Action):
+    """An action on allocations that need an instance. `machines` has the machine of some of their ensemble nodes."""
+
+    names: tuple[str, ...]
+    machines: Mapping[str, Machine]
+
+    @property
+    def subject(self) -> str:
+        """The names of the allocations."""
+        return ", ".join(self.names)
+
+
+class AskForBids(OnAllocations):
+    """Begin a bidding round, or decide the open one. An ensemble node with a machine stays there."""
+
+    verb = "ask for bids for"
+
+
+class Commit(OnAllocations):
+    """Create instances on the machines that have won, which hold their room."""
+
+    verb = "commit"
+
+
+@dataclass(frozen=True, slots=True)
+class Enqueue(Action):
+    """Wait in the queue; for `most_s` at most if the owner did not ask to wait."""
+
+    verb = "wait in the queue"
+    lines: tuple[Line, ...]
+    most_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Explain(Action):
+    """Tell the owner why something has no place."""
+
+    verb = "tell the owner"
+    lines: tuple[Line, ...] = ()
+
+
+class StopPredecessors(Action):
+    """Stop the deployments that this one replaces."""
+
+    verb = "stop the former version"
+
+
+@dataclass(frozen=True, slots=True)
+class Fail(Action):
+    """Stop everything, and end as Failed. `given_back`: the orchestrator of this job shall place it again."""
+
+    verb = "fail"
+    lines: tuple[Line, ...] = ()
+    given_back: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The actions of one step, in their order.
+
+    `expected` are the facts once the plan is applied, with the status and its reason. `news` is the sentence for the
+    timeline if the status changes.
+    """
+
+    facts: Facts
+    actions: tuple[Action, ...]
+    expected: Facts
+    news: str = ""
+
+    @property
+    def empty(self) -> bool:
+        """Whether there is nothing to do or to say."""
+        return not self.actions and self.expected is self.facts
+
+
+def names_of(instances: Iterable[Instance]) -> str:
+    """Return the names of instances as a list in a sentence."""
+    return ", ".join(map(str, instances))

@@ -1,0 +1,68 @@
+"""The engine's one decision: from the facts of a deployment to the plan of its next step.
+
+It is pure: it reads no database and no clock. It looks at how things are, never at what has happened, so it may run at
+any time and any number of times. docs/engine.md has the six rules that it keeps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from datetime import datetime
+from typing import Final
+
+from deployments.engine.effects import after
+from deployments.engine.facts import Facts
+from deployments.engine.plan import Action, Plan
+from deployments.engine.rules import ending, losing, parts, placing, retiring, starting
+from deployments.engine.rules.status import with_status
+from deployments.rules.states import Desired
+
+Rule = Callable[[Facts, datetime], Iterable[Action]]
+
+WHILE_RUNNING: Final[tuple[Rule, ...]] = (
+    # What is known to be over?
+    losing.silent_sites,  # A site is lost once its leases must have run out.
+    losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
+    ending.give_back,  # A provider ends what it may no longer run, so that the orchestrator places it again.
+    ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
+    # Which instances have to go? Whatever the cause, they are retired.
+    retiring.refused_round,  # A site did not keep its bid.
+    retiring.broken_launch,  # A site was lost before everything ran.
+    retiring.evicted,  # Guest hours are over.
+    retiring.displaced,  # It was lost or given back, and may move.
+    retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
+    retiring.superseded,  # Its successor is prepared, or the version has no such allocation.
+    retiring.left_behind,  # An ensemble node moves as a whole.
+    # What is missing? This is the only way to a place. A node that is drained or lost does not bid.
+    starting.resume,
+    placing.place,
+    # What may run? A new instance holds room, stands by while another is in its way, and then runs.
+    starting.promote,
+    starting.start,
+    parts.lift_leases,
+)
+WHILE_STOPPING: Final[tuple[Rule, ...]] = (
+    ending.stop,  # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
+    ending.unconfirmed,  # It does not wait for a node that is lost, or for long for a site.
+)
+
+
+def reconcile(facts: Facts, now: datetime) -> Plan:
+    """Return what to do next. Each rule sees the facts as the actions before it leave them."""
+    if facts.ended:
+        return Plan(facts, (), facts)
+    actions: list[Action] = []
+    draft = facts
+
+    def follow(rule: Rule) -> None:
+        nonlocal draft
+        for action in list(rule(draft, now)):
+            actions.append(action)
+            draft = after(draft, action, now)
+
+    for wish, rules in ((Desired.RUN, WHILE_RUNNING), (Desired.STOP, WHILE_STOPPING)):
+        for rule in rules:
+            if draft.desired is wish:  # a failure changes it
+                follow(rule)
+    follow(parts.release)
+    return Plan(facts, tuple(actions), *with_status(draft, now))

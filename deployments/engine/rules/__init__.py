@@ -1,0 +1,1 @@
+"""The rules that `reconcile` follows. Each looks at the facts, and yields actions."""

@@ -1,0 +1,134 @@
+"""The end of a whole deployment: why it fails, and how it stops."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.failures import ENDED_THERE, NODE_LOST
+from deployments.engine.facts import Facts, Instance, Job, Uncommitted, Unplaced
+from deployments.engine.plan import Action, Discard, Fail, Retire, Stop, WriteOff
+from deployments.engine.rules import placing, wording
+from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.retiring import may_move
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.reasons import not_placed, too_late
+from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
+from node.pages.rules.formats import span
+
+
+def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
+    """At a provider, end the instances that it may no longer run. If those are all, the job ends."""
+    if (job := facts.job) is None:
+        return
+    silent_s = (now - job.confirmed_at).total_seconds()
+    if job.parted or silent_s > NUMBERS.job_orphaned_s:
+        yield Fail(job.parted or f"its orchestrator was silent for {silent_s:.0f} s")
+        return
+    unwanted = grouped(facts.instances, lambda one: _not_kept(facts, job, one, now))
+    staying = any(one.active for one in unwanted.pop("", ()))
+    for why, instances in unwanted.items():
+        if job.whole or not staying:
+            yield Fail(why, given_back=True)
+            return
+        yield Retire(why, instances)
+
+
+def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
+    """Return why a provider gives an instance back, or ""."""
+    if not one.active:
+        return one.detail if one.cause == NODE_LOST and one.desired in WANTED else ""
+    silent_s = (now - job.confirmed_at).total_seconds()
+    if one.desired is Desired.HOLD:
+        expired = job.committed_until is not None and now > job.committed_until
+        return "its orchestrator did not start it before the commit expired" if expired else ""
+    if one.leased and 0 < job.lease_s < silent_s:
+        return f"its orchestrator was silent for {silent_s:.0f} s"
+    return wording.reclaimed(one.machine) if one.machine.reclaimed and not facts.launching else ""
+
+
+def fail(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Fail a deployment that cannot be launched. Once it has run, it fails only when nothing is left of it."""
+    # The orchestrator decides about a launch, unless it expects its provider to do so.
+    if not facts.launching or (facts.job is not None and not facts.job.whole):
+        return
+    if action := _forbidden(facts) or _late(facts, now) or _broken(facts) or _unplaced(facts, now):
+        spared = [str(one) for one in facts.predecessors if not one.stopping]
+        yield Fail(f"{action.reason}; {', '.join(spared)} keeps running", action.lines) if spared else action
+
+
+def _forbidden(facts: Facts) -> Fail | None:
+    return Fail(facts.forbidden) if facts.forbidden else None
+
+
+def _late(facts: Facts, now: datetime) -> Fail | None:
+    if facts.queued or now <= facts.deadline_at:
+        return None
+    unready = {one.name for one in facts.active if not one.ready}
+    if facts.status is Status.PROVISIONING and unready <= facts.unwaited.kept:
+        return None  # everything has started, and no check ends what is still not healthy
+    waited = wording.waited_for(facts)
+    text = too_late(facts.status, waited)
+    return Fail(f"{text}; {facts.reason}" if facts.reason else text, waited + facts.reasons)
+
+
+def _broken(facts: Facts) -> Fail | None:
+    ended = [one for one in facts.instances if one.desired in WANTED and not one.active]
+    failed = [
+        one for one in ended if one.status is AllocationStatus.FAILED and one.desired is not Desired.HOLD
+    ]
+    # What a site has lost or ended is placed again, but only a few times if sites keep ending it.
+    spent = facts.setbacks >= NUMBERS.rounds_ended_there_max
+    if own := [one for one in failed if not may_move(one) or (spent and one.cause in ENDED_THERE)]:
+        return Fail(wording.failure(own[0]), wording.failure_lines(facts, failed))
+    if cut := [one for one in ended if one.awaited_to_end and one.status is AllocationStatus.TERMINATED]:
+        text = f"{cut[0]} was stopped, but others wait for it to complete"
+        return Fail(text, wording.failure_lines(facts, cut))
+    return None
+
+
+def _unplaced(facts: Facts, now: datetime) -> Fail | None:
+    match facts.bidding:
+        case Uncommitted(detail, lines, final=True):
+            return Fail(f"commit refused: {detail}", lines)
+        case Unplaced(nodes, lines) if placing.queueing(facts, facts.bidding, now) is None:
+            late = "not placed within its time in the queue: " if placing.time_is_up(facts, now) else ""
+            return Fail(late + not_placed(nodes, lines), lines)
+    return None
+
+
+def stop(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Stop every instance."""
+    why = facts.failure or "the deployment is shut down"
+    wanted = [one for one in facts.instances if one.active or (one.desired in WANTED and not one.current)]
+    # A provider keeps each instance, because it reports on them.
+    held = [one for one in facts.instances if one.desired is Desired.HOLD and facts.job is None]
+    if held:
+        yield Discard(why, tuple(held))
+    keys = {one.key for one in held}
+    for current, instances in grouped((one for one in wanted if one.key not in keys), _is_current).items():
+        yield Stop(why, instances) if current else Retire(why, instances)
+
+
+def _is_current(one: Instance) -> bool:
+    return one.current
+
+
+def unconfirmed(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Go on without the nodes and sites that cannot be told to stop. They are told when they are back."""
+    for machine, there in grouped(facts.live, lambda one: one.machine).items():
+        if machine.lost_at is not None or machine.offline:
+            word = "offline" if machine.offline else "lost"
+            why = f"{machine.name} is {word}: what may still run there is removed when it is back"
+            yield WriteOff(why, there, UNCONFIRMED)
+    for site, there in grouped((one for one in facts.live if one.site), lambda one: one.site).items():
+        part = facts.parts[site]
+        if part.stop_asked_at is None or awaited(part, now):
+            continue
+        why = f"{part.name} could not be reached ({part.trouble}): it will be told to stop as soon as it answers"
+        if not part.tries:
+            limit = span(NUMBERS.share_stop_max_s)
+            why = f"{part.name} has not stopped its part within {limit}: it is asked again"
+        yield WriteOff(why, there, UNCONFIRMED)

@@ -1,0 +1,78 @@
+"""Lost nodes and sites. Silence proves nothing, so only what must have ended by itself is written off.
+
+A site ends its leased instances when it hears nothing of the orchestrator. A node of this site that is cut off ends
+those with `failure_recovery: redeploy` (`workers.runtime.fencing`). Each side counts on its own clock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.failures import NODE_LOST
+from deployments.engine.facts import Facts, Instance, Machine, Part
+from deployments.engine.plan import Action, MarkLost, WriteOff
+from deployments.engine.rules.groups import grouped
+from deployments.remote.rules.leases import patience
+from deployments.rules.states import Desired
+from node.pages.rules.formats import span
+
+
+def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Count a site with instances as lost when it has been silent for longer than any lease that it may have."""
+    begun = (one for one in facts.live if one.site and one.desired is not Desired.HOLD)
+    for site, there in grouped(begun, lambda one: one.site).items():
+        part = facts.parts[site]
+        starts = part.observed_generation < part.generation or any(
+            one.leased and (facts.launching or not redeploys(facts, one)) for one in there
+        )
+        silent = now - part.heard_at
+        if part.lost_at is None and silent > patience(starts=starts):
+            why = f"silent for {span(silent.total_seconds())}: {part.trouble or 'no reports'}"
+            yield MarkLost(why, site, part.name)
+
+
+def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Write off the instances that cannot run any more on a lost node or site."""
+    for machine, there in grouped(facts.live, lambda one: one.machine).items():
+        if not machine.site:
+            gone = tuple(one for one in there if long_lost(machine, now) and _fenced(facts, one))
+            why = f"its node {machine.name} is lost"
+        elif (part := facts.parts[machine.site]).lost_at is None:
+            continue
+        elif why := _given_up(part, now):
+            gone = there
+        else:
+            gone, why = (
+                tuple(one for one in there if one.leased),
+                f"{part.name} is lost, and its lease is over",
+            )
+        if gone:
+            yield WriteOff(why, gone, NODE_LOST)
+
+
+def long_lost(machine: Machine, now: datetime) -> bool:
+    """Say whether a node of this site has been lost for longer than its lease."""
+    return machine.lost_at is not None and now - machine.lost_at > timedelta(seconds=NUMBERS.share_lost_s)
+
+
+def redeploys(facts: Facts, instance: Instance) -> bool:
+    """Say whether the ensemble asks for another place when the machine of an instance is lost."""
+    wanted = facts.version.get(instance.name)
+    return wanted is not None and wanted.redeploy
+
+
+def _fenced(facts: Facts, instance: Instance) -> bool:
+    """Say whether an instance does not run on a node that is cut off. A pinned one does, and waits for its node."""
+    if facts.job is not None and facts.job.whole:
+        # Such a job can only end as a whole.
+        return facts.job.lease_s > 0 and all(wanted.redeploy for wanted in facts.version.values())
+    return not instance.begun or instance.fenced
+
+
+def _given_up(part: Part, now: datetime) -> str:
+    """Return why a lost site is no longer waited for at all, or "". After some hours it ends its job by itself."""
+    if part.lost_at is not None and now - part.lost_at > timedelta(seconds=NUMBERS.job_orphaned_s):
+        return f"{part.name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
+    return part.abandoned

@@ -1,0 +1,106 @@
+"""Finds a place for the allocations that have no instance: bids, then the commit, or else the queue."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.facts import Facts, Machine, Open, Uncommitted, Unplaced, Won
+from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain, StopPredecessors
+from deployments.engine.rules.parts import awaited
+from deployments.rules.reasons import queued_for, sentence
+from deployments.rules.states import Desired, Status
+from node.pages.rules.formats import count
+
+
+def place(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Take the next step towards a place for what is missing."""
+    names = _placeable(facts, now)
+    if not names:
+        return
+    homes = _homes(facts, names)
+    match facts.bidding:
+        case None if _pause_over(facts, now):
+            yield AskForBids("they have no place", names, homes)
+        case Open():
+            yield AskForBids("the round is not decided", names, homes)
+        case Won(machines):
+            won = {node: one for node, one in machines.items() if homes.get(node, one).id == one.id}
+            if names := tuple(name for name in names if facts.version[name].node in won):
+                yield Commit(_bid(won, facts.nodes_of(names)), names, won)
+        case Uncommitted(detail, lines):
+            again = ", asking for bids again" if facts.launching else ""
+            yield Explain(f"commit refused{again}: {detail}"[:1000], lines)
+        case Unplaced() if facts.launching:
+            yield from _wait(facts, facts.bidding, now)
+        case Unplaced(nodes, lines):
+            why = sentence(lines[0]) if lines else "no node bid"
+            yield Explain(f"{', '.join(nodes)} cannot be placed now: {why}", lines)
+
+
+def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
+    """Return the missing allocations for which a round may begin.
+
+    One round follows the other. It waits until retired instances have ended, because it may need their room.
+    """
+    if not facts.missing or any(one.desired is Desired.HOLD for one in facts.instances):
+        return ()
+    if any(awaited(part, now) and part.lost_at is None and not part.refusal for part in facts.parts.values()):
+        return ()
+    leaving = {one.node for one in facts.live if one.retired and one.current}
+    if leaving and facts.launching:
+        return ()
+    return tuple(name for name in facts.missing if facts.version[name].node not in leaving)
+
+
+def _homes(facts: Facts, names: tuple[str, ...]) -> dict[str, Machine]:
+    """Return the machine of each ensemble node that has other allocations, which stay."""
+    placed, nodes = set(names), set(facts.nodes_of(names))
+    return {one.node: one.machine for one in facts.active if one.node in nodes and one.name not in placed}
+
+
+def _pause_over(facts: Facts, now: datetime) -> bool:
+    """Say whether the next round may begin. The queue has a pace of its own."""
+    if facts.asked_at is None:
+        return True
+    if facts.launching:
+        at_once = facts.queue_wanted or facts.round < NUMBERS.rounds_unpaused
+        return at_once or now >= facts.asked_at + timedelta(seconds=NUMBERS.round_pause_s)
+    if facts.status is not Status.UPDATING or facts.asked_at <= facts.changed_at:
+        return True
+    # The pause grows with the time that it has waited, because a machine may be away for hours.
+    tenth = min((now - facts.changed_at).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
+    return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, tenth))
+
+
+def _bid(machines: dict[str, Machine], nodes: tuple[str, ...]) -> str:
+    names = sorted({machines[node].name for node in nodes})
+    return f"{', '.join(names)} {'bids' if len(names) == 1 else 'bid'} for {count(len(nodes), 'node')}"
+
+
+def _wait(facts: Facts, unplaced: Unplaced, now: datetime) -> Iterator[Action]:
+    if (action := queueing(facts, unplaced, now)) is None:
+        return
+    if unplaced.may_wait and any(one.whole and not one.stopping for one in facts.predecessors):
+        yield StopPredecessors("a site of an earlier release has room only once the former version has ended")
+    yield action
+
+
+def queueing(facts: Facts, unplaced: Unplaced, now: datetime) -> Enqueue | None:
+    """Return how a launch without a place waits; None if it does not."""
+    if time_is_up(facts, now):
+        return None
+    reason = queued_for(unplaced.lines)
+    if unplaced.outage:
+        return Enqueue(reason, unplaced.lines, NUMBERS.executor_outage_s)
+    if unplaced.may_wait and facts.queue_wanted:
+        return Enqueue(reason, unplaced.lines)
+    if unplaced.may_wait and any(one.whole for one in facts.predecessors):
+        return Enqueue(reason, unplaced.lines, NUMBERS.queue_wait_s)
+    return None
+
+
+def time_is_up(facts: Facts, now: datetime) -> bool:
+    """Say whether the deployment's time in the queue is over."""
+    return facts.queue_until is not None and now > facts.queue_until

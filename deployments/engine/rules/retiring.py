@@ -1,0 +1,127 @@
+"""The causes for which an orchestrator retires instances. `placing` then finds what is missing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+
+from deployments.allocation.rules.failures import LEASE_OVER, NODE_LOST, REFUSED, STOPPED_THERE
+from deployments.engine.facts import Facts, Instance
+from deployments.engine.plan import Action, Discard, Explain, Retire
+from deployments.engine.rules import wording
+from deployments.engine.rules.groups import grouped
+from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
+
+
+def may_move(one: Instance) -> bool:
+    """Say whether an instance has ended because of its place, and may get another one."""
+    if one.status is not AllocationStatus.FAILED or one.desired not in WANTED or one.resuming:
+        return False
+    if not one.site:
+        return one.cause == NODE_LOST  # nothing else is written off on a node of this site
+    return one.cause == LEASE_OVER or (one.leased and one.cause in (NODE_LOST, STOPPED_THERE, REFUSED))
+
+
+def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Undo a round whose commit has failed anywhere: it is all or none."""
+    held = tuple(one for one in facts.instances if one.desired is Desired.HOLD)
+    # A site that cannot change a part refuses its start as a whole.
+    refused = tuple(
+        one for one in facts.active if one.site and facts.parts[one.site].state is PartState.REFUSED
+    )
+    failed = [one for one in held if not one.live] + list(refused)
+    if facts.job is not None or not failed:
+        return
+    parts = [facts.parts[site] for site in dict.fromkeys(one.site for one in failed) if site]
+    who = ", ".join(part.name for part in parts) or failed[0].machine.name
+    why = "; ".join(filter(None, (part.refusal for part in parts))) or failed[0].detail
+    again = f", asking for bids again without {who}" if facts.launching else ""
+    text = f"commit refused{again}: {who}: {why}"[:1000]
+    yield Explain(text, tuple(line for part in parts for line in part.refusal_lines))
+    others = (one for one in facts.instances if facts.launching and one.round == failed[0].round)
+    yield from _drop(text, {one.key: one for one in (*held, *refused, *others)}.values())
+
+
+def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Place a whole launch again if it has lost an instance: the others were given its address."""
+    if not facts.launching or facts.job is not None:
+        return
+    launched = [one for one in facts.instances if one.round == facts.round and not one.retired]
+    who = ", ".join(dict.fromkeys(wording.place_of(facts, one) for one in launched if may_move(one)))
+    if launched and (why := f"{who} was lost before all of it ran" if who else facts.stalled):
+        yield Explain(f"asking for bids again: {why}")
+        yield from _drop(why, launched)
+
+
+def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Give a machine back to its owners. They do not wait until its guests have another place."""
+    if facts.job is None and not facts.launching:
+        guests = (one for one in facts.active if one.machine.reclaimed and one.desired is not Desired.HOLD)
+        for machine, there in grouped(guests, lambda one: one.machine).items():
+            yield Retire(wording.reclaimed(machine), there)
+
+
+def displaced(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire what has ended because of its place, once nothing else of its ensemble node runs there."""
+    movable = [one for one in facts.instances if may_move(one)] if facts.job is None else []
+    busy = {(one.node, one.machine) for one in facts.active} if movable else set()
+    gone = (one for one in movable if not one.current or (one.node, one.machine) not in busy)
+    for why, instances in grouped(gone, lambda one: one.detail).items():
+        yield Retire(why, instances)
+
+
+def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire an ended instance that somebody starts again, if it cannot do so where it was."""
+    resuming = [one for one in facts.active if one.resuming] if facts.job is None else []
+    if not resuming:
+        return
+    placed = sorted((one for one in facts.active if one.current), key=lambda one: one.round)
+    homes = {one.node: one.machine for one in placed}
+    running = {one.site for one in facts.live if one.active}
+
+    def why(one: Instance) -> str:
+        if facts.outdated(one):
+            return "the deployment has another version by now"
+        if homes.get(one.node, one.machine) != one.machine:
+            return f"the rest of {one.node} has moved"
+        if one.site and facts.parts[one.site].whole and one.site not in running:
+            return f"{facts.parts[one.site].name} runs an earlier release, which has let its part go"
+        return ""
+
+    yield from (Retire(text, instances) for text, instances in grouped(resuming, why).items() if text)
+
+
+def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire what the wanted version does not have. What works stays until its successor is prepared."""
+    if facts.job is not None:
+        return
+    successors = [one for one in facts.instances if not one.current and not one.retired]
+    taking_over = {one.name for one in successors if one.live and one.prepared and not facts.outdated(one)}
+
+    def why(one: Instance) -> str:
+        if one.name not in facts.version:
+            return "the new version does not have it"
+        if one.current:
+            return "its successor is prepared" if one.name in taking_over and one.active else ""
+        before = facts.current.get(one.name)
+        if facts.outdated(one) or (before and not before.retired and not facts.outdated(before)):
+            return "the deployment has another version by now"
+        return "it could not be prepared" if not one.live and before and before.retired else ""
+
+    for text, instances in grouped((one for one in facts.instances if not one.retired), why).items():
+        if text:
+            yield from _drop(text, instances)
+
+
+def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Let the ended instances of an ensemble node move with the others, unless somebody has stopped them."""
+    moving = {one.node for name in facts.missing if (one := facts.current.get(name)) and one.retired}
+    moving -= {one.node for one in facts.active} if moving else set()
+    if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):
+        yield Retire("its ensemble node moves", ended)
+
+
+def _drop(why: str, instances: Iterable[Instance]) -> Iterator[Action]:
+    unretired = (one for one in instances if not one.retired)
+    for held, group in grouped(unretired, lambda one: one.desired is Desired.HOLD).items():
+        yield Discard(why, group) if held else Retire(why, group)

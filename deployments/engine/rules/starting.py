@@ -1,0 +1,79 @@
+"""The way of an instance from holding room to running, and its start after an end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime
+
+from deployments.allocation.rules.failures import DEPENDENCY_FAILED
+from deployments.engine.facts import Facts, Instance
+from deployments.engine.plan import Action, Prepare, Resume, Start, StopPredecessors, SwitchOver, WriteOff
+from deployments.engine.rules.groups import grouped
+from deployments.rules.states import AllocationStatus, Desired
+
+
+def resume(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Start ended instances again where they were."""
+    if resuming := tuple(one for one in facts.active if one.resuming):
+        yield Resume("somebody has asked for it", resuming)
+
+
+def promote(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Let new instances run once nothing that they replace can run. Until then they stand by."""
+    new = [one for one in facts.active if one.desired is not Desired.RUN]
+    if not new or facts.job is not None:
+        return  # a provider does so when its orchestrator says it
+    if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
+        new = [one for one in new if one.desired is not Desired.HOLD]
+    keys = {one.key for one in new}
+    taken = {one.name for one in facts.instances if (one.live or one.active) and one.key not in keys}
+    waiting = grouped(new, lambda one: bool(facts.predecessors) or one.name in taken)
+    if free := waiting.get(False):
+        yield SwitchOver("their room is committed, and nothing is in their way", free)
+    if held := tuple(one for one in waiting.get(True, ()) if one.desired is Desired.HOLD):
+        yield Prepare("what they replace still runs", held)
+    prepared = not facts.missing and all(one.prepared for one in facts.active)
+    if prepared and any(not one.stopping for one in facts.predecessors):
+        yield StopPredecessors("its successor is prepared")
+
+
+def start(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Start the instances of this site level by level. Dependencies are on one node, so each site orders its own."""
+    own = [one for one in facts.live if not one.site and one.desired is Desired.RUN]
+    if all(one.begun for one in own) or facts.predecessors or committing(facts):
+        return
+    # A provider may be told to run an instance that replaces one which is still stopping.
+    if {one.name for one in facts.live if one.retired} & {one.name for one in own}:
+        return
+    doomed = grouped((one for one in own if not one.begun), lambda one: _failed_before(facts, one))
+    doomed.pop("", None)
+    if doomed:
+        yield from (WriteOff(why, instances, DEPENDENCY_FAILED) for why, instances in doomed.items())
+        return
+    for level, members in grouped(own, lambda one: one.level).items():
+        if unbegun := tuple(one for one in members if not one.begun):
+            yield Start("what they depend on is ready" if level else "they depend on nothing", unbegun)
+            return
+        if any(not one.ready and one.name not in facts.unwaited.names for one in members):
+            return
+
+
+def committing(facts: Facts) -> bool:
+    """Say whether a site of this launch may still refuse, which would undo the round."""
+    return facts.launching and any(
+        one.round == facts.round and one.desired is Desired.RUN and not facts.confirmed(one)
+        for one in facts.live
+        if one.site and not one.begun and one.status is AllocationStatus.PENDING
+    )
+
+
+def _failed_before(facts: Facts, instance: Instance) -> str:
+    """Return which dependency, placed together with an instance, will never be ready; "" if none."""
+    wanted = facts.version.get(instance.name)
+    for name in wanted.spec.depends_on if wanted else ():
+        one = facts.current.get(name)
+        if one is None or one.round != instance.round or one.active:
+            continue
+        if one.status is AllocationStatus.FAILED or not one.ready:
+            return f"it depends on {one}, which has {'failed' if one.ready else 'not completed'}"
+    return ""

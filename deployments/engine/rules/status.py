@@ -1,0 +1,129 @@
+"""The status of a deployment. It is derived here, and nowhere else."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.facts import Facts, Won
+from deployments.engine.rules import wording
+from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.starting import committing
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.reasons import Line
+from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
+from node.pages.rules.formats import count
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """A status, the sentence for the timeline if it is new, and its reason. None keeps what is there."""
+
+    status: Status
+    news: str
+    reason: str | None = None
+    reasons: tuple[Line, ...] | None = None
+    started: bool = False  # everything has started, so the deadline is met
+
+
+def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
+    """Return the facts with the status that follows from them, and the sentence for the timeline if it changes."""
+    new = _stopping(facts, now) if facts.desired is Desired.STOP else _placing(facts) or _placed(facts, now)
+    reason = facts.reason if new.reason is None else new.reason
+    reasons = facts.reasons if new.reasons is None else new.reasons
+    running_at = facts.running_at or (now if new.started else None)
+    if (new.status, reason, reasons, running_at) == (
+        facts.status,
+        facts.reason,
+        facts.reasons,
+        facts.running_at,
+    ):
+        return facts, ""
+    facts = replace(facts, reason=reason, reasons=reasons, running_at=running_at)
+    if new.status is facts.status:
+        return facts, ""
+    return replace(
+        facts, status=new.status, changed_at=now, ended=new.status in TERMINAL, queued=False
+    ), new.news
+
+
+def _stopping(facts: Facts, now: datetime) -> Standing:
+    if facts.status is Status.SHUTTING_DOWN:
+        waits = any(awaited(part, now) for part in facts.parts.values())
+    else:
+        waits = not facts.failure  # programs see a shutdown, even of nothing
+    if facts.live or waits:
+        news = f"stopping: {facts.failure}" if facts.failure else "shutting down"
+        left_queue = facts.queued and not facts.failure
+        reason = facts.failure or ("" if left_queue else None)
+        return Standing(Status.SHUTTING_DOWN, news, reason, () if left_queue else None)
+    if facts.failure:
+        return Standing(Status.FAILED, facts.failure, facts.failure)
+    names = sorted({wording.place_of(facts, one) for one in facts.instances if one.cause == UNCONFIRMED})
+    news = f"asked to stop, {', '.join(names)} not reached yet" if names else "everything is stopped"
+    return Standing(Status.COMPLETED, news, "")
+
+
+def _placing(facts: Facts) -> Standing | None:
+    """Return the status while something lacks a place; None if everything has one."""
+    held = [one for one in facts.live if one.desired is Desired.HOLD]
+    unsure = committing(facts)
+    if not (facts.missing or held or unsure):
+        return None
+    earlier = (one for one in facts.instances if one.desired is Desired.RUN and not unsure)
+    if not facts.launching or any(one.active or facts.job is None for one in earlier):
+        nodes = dict.fromkeys((*facts.nodes_of(facts.missing), *(one.node for one in held)))
+        return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
+    if isinstance(facts.bidding, Won):
+        machines = {one.name for one in facts.bidding.machines.values()}
+    elif held or unsure:
+        machines = {one.machine.name for one in facts.live}
+    else:
+        return Standing(Status.PREPARING, facts.reason or "asking for bids again")
+    return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", "", ())
+
+
+def _placed(facts: Facts, now: datetime) -> Standing:
+    """Return the status once everything has a place."""
+    restless, trouble = facts.trouble.restless, facts.trouble.text
+    if facts.launching or facts.status is Status.UPDATING:
+        if _starting(facts, now):
+            again = facts.status in TERMINAL
+            status = Status.PROVISIONING if facts.launching else Status.UPDATING
+            return Standing(status, "starting again" if again else "provisioning")
+        if facts.launching and restless:
+            return Standing(Status.PROVISIONING, "provisioning", trouble, started=True)
+        started = count(len(facts.current), "allocation")
+        return Standing(Status.RUNNING, f"{started} started", "", (), started=True)
+    if not facts.live:
+        return _ended(facts)
+    if restless:
+        return Standing(Status.PROVISIONING, f"not up: {trouble}", trouble)
+    news = "a part of it starts again" if facts.status in TERMINAL else "everything is up"
+    return Standing(Status.RUNNING, news, trouble or _unprepared(facts))
+
+
+def _starting(facts: Facts, now: datetime) -> bool:
+    """Say whether an instance has yet to get ready."""
+    tolerated = facts.unwaited.kept if now > facts.deadline_at else facts.unwaited.unhealthy
+    if any(one.retired or (not one.ready and one.name not in tolerated) for one in facts.live):
+        return True
+    # The lease of a site that has not reported lately may be over.
+    lately = now - timedelta(seconds=NUMBERS.job_lease_s / 2)
+    return facts.launching and any(one.site and facts.parts[one.site].heard_at < lately for one in facts.live)
+
+
+def _unprepared(facts: Facts) -> str:
+    """Return why a successor does not take over, or ""."""
+    failed = (one for one in facts.instances if one.desired is Desired.STANDBY and not one.live)
+    return next((f"{wording.failure(one)}; its former version keeps running" for one in failed), "")
+
+
+def _ended(facts: Facts) -> Standing:
+    """Return the status of a deployment whose instances have all ended by themselves."""
+    failed = [one for one in facts.instances if one.status is AllocationStatus.FAILED and not one.retired]
+    if not failed:
+        return Standing(Status.COMPLETED, "all allocations have completed", "")
+    text = wording.failure(failed[0])
+    return Standing(Status.FAILED, text, text, wording.failure_lines(facts, failed))

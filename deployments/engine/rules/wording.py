@@ -1,0 +1,81 @@
+"""The sentences and lines in which the rules give their reasons."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from capabilities.rules.product import DMS
+from deployments.allocation.rules.failures import failed, failure_line
+from deployments.engine.facts import Facts, Instance, Machine
+from deployments.ensemble.document import allocation_document
+from deployments.rules.reasons import Line, complete
+from deployments.rules.states import AllocationStatus, Desired, Status
+
+MORE_TIME = "give it more time (--deadline)"
+
+
+def reclaimed(machine: Machine) -> str:
+    """Return why guests leave a machine."""
+    return f"{machine.name} is for its owners now"
+
+
+def place_of(facts: Facts, instance: Instance) -> str:
+    """Return the name of the site that runs an instance, or that of its node on this site."""
+    return facts.parts[instance.site].name if instance.site else instance.machine.name
+
+
+def failure(instance: Instance) -> str:
+    """Return one sentence that names an instance and why it failed."""
+    return failed(instance, instance.cause, instance.detail)
+
+
+def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ...]:
+    """Return the failures of instances as reasons."""
+    return tuple(
+        failure_line(
+            subject=str(one),
+            peer=one.machine.name,
+            deployment=facts.id,
+            cause=one.cause,
+            detail=one.detail,
+            exit_code=one.exit_code,
+            spec=allocation_document(wanted.spec) if (wanted := facts.version.get(one.name)) else None,
+        )
+        for one in instances
+    )
+
+
+def waited_for(facts: Facts) -> tuple[Line, ...]:
+    """Return a line for each step that was not complete at the deadline, with its progress."""
+    allowed = {"needed": f"running within {(facts.deadline_at - facts.begun_at).total_seconds():g} s"}
+    if facts.status is Status.PROVISIONING:
+        return tuple(complete(allowed | _unready(facts, one)) for one in facts.active if not one.ready)
+    what = "a bid" if facts.status is Status.PREPARING else "the commit"
+    known = {"subject": what, "check": "deadline", "message": f"{what} was still missing"}
+    return (complete(known | allowed | {"available": "none yet", "hint": MORE_TIME}),)
+
+
+def _unready(facts: Facts, one: Instance) -> Line:
+    check = "deadline"
+    if one.status is AllocationStatus.PENDING:
+        standing_by = "preparing" if one.desired is Desired.STANDBY and not one.prepared else ""
+        state = one.progress or standing_by or ("starting" if one.begun or one.site else "waiting for others")
+        message = f"{one} had not started: {state}"
+        hint = f"{MORE_TIME}, or see what it waits for: {DMS} show {facts.id[:8]}"
+    elif one.awaited_to_end:
+        state, hint = "still running", f"see its log, or {MORE_TIME}"
+        message = f"{one} had not completed, and others wait for it (ready_when: completed)"
+    else:
+        check, state = "health", f"not healthy: {one.health_detail or 'not checked yet'}"
+        message, hint = (
+            f"{one} had started, but was {state}",
+            f"see its log and its healthcheck, or {MORE_TIME}",
+        )
+    return {
+        "subject": str(one),
+        "peer": one.machine.name,
+        "check": check,
+        "message": message,
+        "available": state,
+        "hint": hint,
+    }

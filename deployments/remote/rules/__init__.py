@@ -1,0 +1,1 @@
+"""The rules about parts and leases that both ends of a message share."""

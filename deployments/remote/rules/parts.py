@@ -1,0 +1,42 @@
+"""The life of a part, from its first commit to its end. Changes in between only raise its generation."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from deployments.rules.reasons import Line, complete
+from deployments.rules.states import Desired, PartState
+
+# Sites before this release cannot change a part.
+PARTS_SINCE: Final = "0.3.0"
+
+
+def begins(state: PartState, desired: Desired) -> bool:
+    """Say whether a wish asks something of a site that runs nothing. Its silence counts from then."""
+    return desired in (Desired.HOLD, Desired.STANDBY, Desired.RUN) and state is not PartState.ALLOCATED
+
+
+def state_when_told(state: PartState, desired: Desired) -> PartState:
+    """Return the state of a part after a wish for some of its instances."""
+    if not begins(state, desired) or state is PartState.ALLOCATING:
+        return state
+    if desired is Desired.STANDBY:
+        return PartState.COMMITTED
+    return PartState.WANTED if desired is Desired.HOLD else PartState.ALLOCATING
+
+
+def state_when_confirmed(state: PartState) -> PartState:
+    """Return the state of a part whose site has reached its generation."""
+    following = {PartState.WANTED: PartState.COMMITTED, PartState.ALLOCATING: PartState.ALLOCATED}
+    return following.get(state, state)
+
+
+def refusal_lines(problem: Mapping[str, object], site: str) -> tuple[Line, ...]:
+    """Return why the site with this name did not keep its bid, from its problem document."""
+    errors = problem.get("errors")
+    if not isinstance(errors, list) or not errors:
+        errors = [{"check": "commit", "message": problem.get("detail", "")}] if problem else []
+    subject = {"subject": str(problem.get("nodes", ""))}
+    texts = ({str(key): str(value) for key, value in one.items()} for one in errors if isinstance(one, dict))
+    return tuple(complete(subject | one | {"peer": site}) for one in texts)

@@ -1,0 +1,140 @@
+"""What a provider reports of one instance. It comes from another site, so reading it bounds every member."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, fields
+from datetime import datetime
+from typing import Final
+
+from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
+
+LONGEST: Final = {
+    "reason": 40,
+    "progress": 120,
+    "execution_id": 80,
+    "priv_addr": 64,
+    "exposed": 200,
+    "health": 9,
+}
+TEXT_MAX: Final = 4_000
+COUNT_MAX: Final = 2**31 - 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Observed:
+    """The facts of an instance, under the names of its columns."""
+
+    status: str = ""
+    reason: str = ""
+    detail: str = ""
+    progress: str = ""
+    health: str = ""
+    health_detail: str = ""
+    execution_id: str = ""
+    priv_addr: str = ""
+    exposed: str = ""
+    notes: str = ""
+    attempt: int = 0
+    health_failures: int = 0
+    early_ends: int = 0
+    exit_code: int | None = None
+    prepared_at: datetime | None = None
+    started_at: datetime | None = None
+    ended_at: datetime | None = None
+    health_checked_at: datetime | None = None
+    up_at: datetime | None = None
+
+    @property
+    def ended(self) -> bool:
+        """Whether it has ended."""
+        return self.status in ALLOCATION_TERMINAL
+
+    def columns(self) -> dict[str, object]:
+        """Return the values by name."""
+        return {name: getattr(self, name) for name in COLUMNS}
+
+
+COLUMNS: Final = tuple(one.name for one in fields(Observed))
+TIMES: Final = tuple(name for name in COLUMNS if name.endswith("_at"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InstanceReport:
+    """An instance and its facts. Releases before 0.3 tell neither its round nor its ports."""
+
+    name: str
+    node: str
+    round: int | None = None
+    observed: Observed
+    node_lost: bool = False
+    given_back: str = ""  # why the provider has retired it
+    ports: tuple[int, ...] = ()
+    host: str = ""
+    tells_up: bool = True  # release 0.1 does not
+
+    @classmethod
+    def parse(cls, body: Mapping[str, object]) -> InstanceReport:
+        """Return the report of a JSON object. A member that makes no sense counts as empty."""
+
+        def text(name: str) -> str:
+            return str(body.get(name) or "").replace("\x00", "")[: LONGEST.get(name, TEXT_MAX)]
+
+        code, ports = body.get("exit_code"), body.get("ports")
+        observed = Observed(
+            status=text("status") if text("status") in tuple(AllocationStatus) else "",
+            reason=text("reason"),
+            detail=text("detail"),
+            progress=text("progress"),
+            health=text("health"),
+            health_detail=text("health_detail"),
+            execution_id=text("execution_id"),
+            priv_addr=text("priv_addr"),
+            exposed=text("exposed"),
+            notes=text("notes"),
+            attempt=_count(body.get("attempt")),
+            health_failures=_count(body.get("health_failures")),
+            early_ends=_count(body.get("early_ends")),
+            exit_code=int(code) if isinstance(code, int) and abs(code) <= COUNT_MAX else None,
+            prepared_at=_moment(text("prepared_at")),
+            started_at=_moment(text("started_at")),
+            ended_at=_moment(text("ended_at")),
+            health_checked_at=_moment(text("health_checked_at")),
+            up_at=_moment(text("up_at")),
+        )
+        return cls(
+            name=text("name"),
+            node=text("node"),
+            round=_count(body["round"]) if "round" in body else None,
+            observed=observed,
+            node_lost=body.get("node_lost") is True,
+            given_back=text("given_back"),
+            ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
+            host=text("host")[:255],
+            tells_up="up_at" in body,
+        )
+
+    def document(self) -> dict[str, object]:
+        """Return the JSON object."""
+        body = {"name": self.name, "node": self.node, "node_lost": self.node_lost} | self.observed.columns()
+        body |= {name: at.isoformat() if (at := getattr(self.observed, name)) else "" for name in TIMES}
+        if self.round is not None:
+            body |= {
+                "round": self.round,
+                "given_back": self.given_back,
+                "ports": list(self.ports),
+                "host": self.host,
+            }
+        return body
+
+
+def _count(value: object) -> int:
+    return min(max(0, int(value)), COUNT_MAX) if isinstance(value, int) else 0
+
+
+def _moment(text: str) -> datetime | None:
+    try:
+        moment = datetime.fromisoformat(text) if text else None
+    except ValueError:
+        return None
+    return moment if moment is None or moment.tzinfo is not None else None
