@@ -29,11 +29,11 @@ from deployments.models import (
     DeploymentEvent,
     ExecSession,
     Job,
+    Part,
     PriceLimit,
     QueueGroup,
     Quota,
     Secret,
-    Share,
     Sharing,
     UsageHour,
     Visit,
@@ -391,11 +391,20 @@ class BidAdmin(ReadOnlyAdmin):
         return state_mark(row.verdict)
 
 
-@admin.register(Share)
-class ShareAdmin(ReadOnlyAdmin):
-    """Shares: the parts of this site's deployments that other sites run."""
+@admin.register(Part)
+class PartAdmin(ReadOnlyAdmin):
+    """The parts of this site's deployments that other sites run."""
 
-    list_display = ["deployment", "site", "epoch", "state", "heard_at", "tries", "trouble"]
+    list_display = [
+        "deployment",
+        "site",
+        "state",
+        "generation",
+        "observed_generation",
+        "heard_at",
+        "tries",
+        "trouble",
+    ]
     list_filter = ["state"]
     list_select_related = ["deployment"]
     search_fields = ["deployment__id", "site"]

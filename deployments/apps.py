@@ -12,8 +12,8 @@ class DeploymentsConfig(AppConfig):
     def ready(self) -> None:
         """Register everything that this package adds to lower packages."""
         from deployments import tracing
+        from deployments.engine.freed_resources import on_freed
         from deployments.metrics import of_deployments
-        from deployments.nodes.services.freed_resources import on_freed
         from deployments.remote.services.routing import to_allocation, to_ensemble
         from node.actors.registry import load_behaviors
         from node.actors.rules.inboxes import ROUTES

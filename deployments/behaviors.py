@@ -17,14 +17,14 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import messages, outside
 from deployments.allocation.selectors import current
-from deployments.allocation.services.control import allocation_start_ask
+from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
 from deployments.open.selectors import publications, publications_of
 from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
-from deployments.remote.services.shares import shares_ask_end
+from deployments.remote.services.parts import parts_ask_end
 from deployments.rules import states
 from deployments.selectors import (
     allocation_of,
@@ -33,7 +33,6 @@ from deployments.selectors import (
     visible_to,
 )
 from deployments.services.removal import deployments_delete
-from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.services.submit import deployment_submit, name_of, read_given, warnings_before
 from deployments.services.teams import demand_owner, own_team, team_set
@@ -293,7 +292,7 @@ def deployment_shutdown(
     """Stop a deployment in any phase; its logs and its timeline stay."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     if deployment.status in states.TERMINAL and unreached(deployment):
-        shares_ask_end(deployment)
+        parts_ask_end(deployment)
         return messages.DeploymentShutdownResponse(ok=True)
     if deployment.status in states.TERMINAL:
         raise Refusal(

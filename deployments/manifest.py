@@ -11,6 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from deployments.ensemble.manifest import (
+    allocation_id,
     allocation_manifest,
     dns_record,
     ensemble_manifest,
@@ -18,12 +19,11 @@ from deployments.ensemble.manifest import (
     node_manifest,
 )
 from deployments.models import Deployment
-from deployments.remote.services.shares import hosts_told
+from deployments.remote.services.parts import own_hosts
 from node.actors.rules.handle import Handle
 from node.models import Node
 
 SHOWN = {
-    "id": "pk",
     "type": "type",
     "node_id": "ensemble_node",
     "name": "name",
@@ -33,6 +33,7 @@ SHOWN = {
     "ports": "ports",
     "healthcheck": "spec__healthcheck",
     "provider": "node_id",
+    "host": "host",
 }
 
 
@@ -43,9 +44,11 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
     ]
     if not lines:
         return {}
-    hosts = hosts_told(deployment, {line["name"]: line["provider"] for line in lines})
+    for line in lines:
+        line["id"] = allocation_id(deployment.pk, line["node_id"], line["name"])
+    hosts = own_hosts(line["provider"] for line in lines)
     # By ensemble node: all allocations of one run on the same node.
-    addresses = {line["node_id"]: hosts[line["name"]] for line in lines}
+    addresses = {line["node_id"]: hosts.get(line["provider"], line["host"]) for line in lines}
     rows = {manifest_key(line["node_id"], line.pop("name")): line for line in lines}
     providers = _nodes({deployment.orchestrator_id, *(row["provider"] for row in rows.values())})
     return ensemble_manifest(
@@ -54,7 +57,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
         allocations={
             key: allocation_manifest(
                 handle=_inbox(providers[row["provider"]].identity.did, row["id"]),
-                **{name: value for name, value in row.items() if name != "provider"},
+                **{name: value for name, value in row.items() if name not in ("provider", "host")},
             )
             for key, row in rows.items()
         },

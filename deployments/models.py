@@ -2,24 +2,35 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.db import models
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
-from deployments.allocation.models import Allocation, AllocationAttempt, AllocationSample, AllocationTombstone
+from deployments.allocation.models import (
+    RESTARTING,
+    STOPPING,
+    Allocation,
+    AllocationAttempt,
+    AllocationSample,
+    AllocationTombstone,
+)
 from deployments.bids.models import Bid, BidRequest
 from deployments.exec.models import ExecSession
 from deployments.open.models import Access, Visit, WebAddress
 from deployments.price.models import PriceLimit
 from deployments.queue.models import QueueGroup
 from deployments.quota.models import Quota
-from deployments.remote.models import Job, Share
+from deployments.remote.models import Job, Part, Share
 from deployments.rules.outcomes import COMPLETED, OUTCOMES
+from deployments.rules.states import Desired
 from deployments.secret.models import AllocationSecrets, Secret
 from deployments.sharing.models import Sharing
 from deployments.sharing.rules import Level
 from deployments.usage.models import UsageHour
+from deployments.version.models import Version
 from deployments.vm.models import VmImage
 from node.logger.rules.spans import carried
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH
@@ -44,7 +55,11 @@ __all__ = [
     "Job",
     "QueueGroup",
     "PriceLimit",
+    "Part",
     "Quota",
+    "RESTARTING",
+    "STOPPING",
+    "Version",
     "Secret",
     "Share",
     "Sharing",
@@ -55,7 +70,7 @@ __all__ = [
 ]
 
 # Long columns that no list of deployments shows; the queries of lists leave them out.
-UNLISTED = ("source", "ensemble", "reasons")
+UNLISTED = ("reasons",)
 # The same for lists of what belongs to deployments.
 DOCUMENTS = (*UNLISTED, "demand")
 # The kinds of timeline lines.
@@ -76,23 +91,12 @@ EVENT_KINDS = (
 
 
 class Deployment(Recorded):
-    """An ensemble that somebody submitted, from Preparing to its end. The status is stored by name, not by number.
+    """What lasts of an ensemble that somebody submitted: its id, name, owner and timeline.
 
-    The allowed changes of status, from `deployments.rules.states.ARROWS`; `services.timeline.move` enforces them:
-
-        Preparing -> Committing | Failed | ShuttingDown
-        Committing -> Failed | Preparing | Provisioning | ShuttingDown
-        Provisioning -> Completed | Failed | Preparing | Running | ShuttingDown | Updating
-        Running -> Completed | Failed | Provisioning | ShuttingDown | Updating
-        Updating -> Failed | Running | ShuttingDown
-        ShuttingDown -> Completed | Failed
-        Completed -> Preparing | Provisioning | Running | Updating
-        Failed -> Preparing | Provisioning | Running | Updating
-
-    Completed and Failed are terminal until somebody starts the deployment again.
+    It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
     """
 
-    not_recorded = ("trace", "source", "ensemble", "demand", "reasons", "attempts_before", "updated_at")
+    not_recorded = ("trace", "version", "demand", "reasons", "updated_at", "unreconciled")
 
     class Status(models.TextChoices):
         """The status names of the original."""
@@ -150,26 +154,32 @@ class Deployment(Recorded):
     )
     reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
     only_tasks = models.BooleanField(default=False)
-    stop_wanted = models.BooleanField(default=False, help_text="A shutdown was asked for.")
-    fail_wanted = models.BooleanField(
-        default=False, help_text="It ends as Failed once everything is stopped."
+    version = models.ForeignKey(
+        Version,
+        on_delete=models.DO_NOTHING,  # a version goes only with its deployment
+        related_name="+",
+        editable=False,
+        help_text="The version that is wanted.",
+    )
+    desired = models.CharField(
+        max_length=4,
+        default=Desired.RUN.value,
+        choices=[(one.value, one.value) for one in (Desired.RUN, Desired.STOP)],
+    )
+    failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
+    unreconciled = models.BooleanField(
+        default=False, editable=False, help_text="Another site has reported what the engine has not seen yet."
     )
     delete_wanted = models.BooleanField(
         default=False,
         help_text="It is deleted: nobody sees it any more, and a worker takes its rows and files away.",
     )
     attempt = models.PositiveIntegerField(default=0, help_text="Rounds of bid and commit so far.")
-    attempts_before = models.JSONField(
-        default=dict,
-        blank=True,
-        editable=False,
-        help_text="For redeployed allocations: how often each was started before. No number is used twice.",
-    )
     predecessors = models.JSONField(
         default=list,
         blank=True,
         editable=False,
-        help_text="Ids of the deployments that it replaces. What they hold counts as its room. Never changed.",
+        help_text="Ids of the deployments that it replaces. What they hold counts as its room, until they have ended.",
     )
     deadline_at = models.DateTimeField(help_text="Running must be reached by then.")
     queue_wanted = models.BooleanField(default=False, help_text="Waits when it does not fit now.")
@@ -194,8 +204,6 @@ class Deployment(Recorded):
         default=dict, blank=True, editable=False, help_text="Its needs: parts, static and dynamic ports."
     )
     metadata = models.JSONField(default=dict, blank=True)
-    source = models.TextField(blank=True, help_text="The YAML as submitted.")
-    ensemble = models.JSONField(help_text="The parsed ensemble (V1).")
 
     class Meta:
         ordering = ["-created_at"]
@@ -266,10 +274,30 @@ class Deployment(Recorded):
         return self.outcome if completed else self.status
 
     @property
-    def phase(self) -> str:
-        """The phase for the engine: the status, but Running for a started deployment that is Provisioning again."""
-        begun = self.status == self.Status.PROVISIONING and self.running_at is not None
-        return self.Status.RUNNING if begun else self.status
+    def source(self) -> str:
+        """The YAML of the wanted version, as it was submitted."""
+        return self.version.source
+
+    @property
+    def ensemble(self) -> dict[str, Any]:
+        """The document of the wanted version (V1)."""
+        document: dict[str, Any] = self.version.ensemble
+        return document
+
+    @property
+    def allocations(self) -> models.QuerySet[Allocation]:
+        """The current instance of each allocation. `instances` has the replaced ones, too."""
+        return self.instances.filter(current=True)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether its end is wanted, or was."""
+        return self.desired == Desired.STOP
+
+    @property
+    def launched(self) -> bool:
+        """Whether everything has started and has a place. It is then Running, or Provisioning while it is not up."""
+        return self.running_at is not None and self.status in (self.Status.PROVISIONING, self.Status.RUNNING)
 
 
 class DeploymentEvent(models.Model):

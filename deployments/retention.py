@@ -20,7 +20,7 @@ RULES: list[Rule] = [
     ),
     Follows(
         model="deployments.Allocation",
-        why="one for each allocation of the ensemble",
+        why="one for each allocation of the ensemble, and each place that it has had",
         parent="deployments.Deployment",
     ),
     Newest(
@@ -52,8 +52,13 @@ RULES: list[Rule] = [
         only=Q(deployment__isnull=True),
     ),
     Follows(
-        model="deployments.Share",
-        why="one for each other site whose bids won in a bidding round",
+        model="deployments.Version",
+        why="one for each version of a deployment",
+        parent="deployments.Deployment",
+    ),
+    Follows(
+        model="deployments.Part",
+        why="one for each other site whose bids have won",
         parent="deployments.Deployment",
     ),
     Follows(

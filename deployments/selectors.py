@@ -1,9 +1,4 @@
-"""Queries for deployments and their rows. People get rows only through the functions `..._visible_to`.
-
-A deployment that has run once and is not up (`allocation.services.uptime`) has the status Provisioning again, so that
-people see that it is not well. The engine still treats it as running (`in_phase`): its deadline stays met, and only its
-lost ensemble nodes are redeployed.
-"""
+"""Queries for deployments and their rows. People get rows only through the functions `..._visible_to`."""
 
 from __future__ import annotations
 
@@ -34,6 +29,7 @@ from deployments.queue.rules.demand import Demand
 from deployments.rules import states
 from deployments.rules.machines import apart_warnings
 from deployments.sharing.selectors import levels_of, team_share_lacks
+from deployments.version.selectors import ensemble_in
 from node.machine.rules.resources import Resources, sum_of
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
@@ -54,7 +50,7 @@ def visible_to(identity: Identity) -> QuerySet[Deployment]:
 
 def in_queue() -> Q:
     """Return the filter for deployments that wait in a queue, and have not been told to stop."""
-    return Q(status=states.PREPARING, stop_wanted=False, queued_at__isnull=False)
+    return Q(status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False)
 
 
 def needed_by(deployment: Deployment) -> Resources | None:
@@ -245,11 +241,18 @@ def _ambiguous(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> R
     )
 
 
+def with_id(key: str) -> Q:
+    """Return the filter for the instance that an id means: the current one. With `~ROUND` it means that of a round."""
+    public, _, number = key.partition("~")
+    rows = Q(deployment_id=public.partition("_")[0]) & (Q(pk=public) | Q(pk__startswith=f"{public}~"))
+    return rows & (Q(round=int(number)) if number.isdecimal() and len(number) < 10 else Q(current=not number))
+
+
 def allocation_of(deployment: Deployment, name: str) -> Allocation:
     """Return an allocation by `node.allocation`, name or id; with an empty `name`, the only allocation."""
     rows = list(deployment.allocations.all())
     for row in rows:
-        if name in {str(row), row.name, row.pk} or (not name and len(rows) == 1):
+        if name in {str(row), row.name, row.pk, row.public_id} or (not name and len(rows) == 1):
             return row
     refusal = not_found("allocation", name or "(none given)")
     refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")
@@ -259,7 +262,7 @@ def allocation_of(deployment: Deployment, name: str) -> Allocation:
 def allocation_view(allocation: Allocation) -> dict[str, Any]:
     """Return an allocation as behaviors show it."""
     return {
-        "id": allocation.pk,
+        "id": allocation.public_id,
         "name": str(allocation),
         "deployment_id": allocation.deployment_id,
         "node": allocation.node_id and str(allocation.node_id),
@@ -289,23 +292,14 @@ def allocation_view(allocation: Allocation) -> dict[str, Any]:
     }
 
 
-def in_phase(*phases: str, of: str = "") -> Q:
-    """Return the filter for deployments in these phases of the engine; see `Deployment.phase`.
-
-    `of` is the prefix that leads to the deployment, such as `deployment__`.
-    """
-    begun = Q(**{f"{of}status": states.PROVISIONING, f"{of}running_at__isnull": False})
-    found = Q(**{f"{of}status__in": phases})
-    if states.RUNNING in phases:
-        found |= begun
-    if states.PROVISIONING in phases and states.RUNNING not in phases:
-        found &= ~begun
-    return found
+def launched(of: str = "") -> Q:
+    """Return the filter for `Deployment.launched`. `of` is the prefix that leads to the deployment."""
+    return Q(**{f"{of}status__in": (states.PROVISIONING, states.RUNNING), f"{of}running_at__isnull": False})
 
 
 def warnings_of(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
-    if len(deployment.ensemble.get("V1", {}).get("nodes", ())) < 2:
+    if len(ensemble_in(deployment.version_id).nodes) < 2:
         return []
     return apart_warnings(
         deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")

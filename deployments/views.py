@@ -216,9 +216,9 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
         return _editor(request, source)
     identity = identity_of(request)
     # A job of another site is only a part of an ensemble, so it cannot be deployed again.
-    rows = visible_to(identity).filter(site="").only("source", "name", "owner", "status", "stop_wanted")
+    rows = visible_to(identity).filter(site="").only("version", "name", "owner", "status", "desired")
     row = get_object_or_404(rows, pk=again)
-    runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stop_wanted
+    runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stopping
     return _editor(request, row.source, running=row.name if runs else "", replace=runs)
 
 

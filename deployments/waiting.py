@@ -30,17 +30,18 @@ class Unplaced:
 
 def unplaced(owners: Iterable[int] | None = None) -> Iterator[Unplaced]:
     """Yield what waits in the queue, for bids, for an answer about its price, or for a new place; the oldest first."""
-    rows = Deployment.objects.filter(status__in=states.PLACING, stop_wanted=False, site="")
+    rows = Deployment.objects.filter(status__in=states.PLACING, desired=states.Desired.RUN, site="")
     if owners is not None:
         rows = rows.filter(owner__in=list(owners))
-    waiting = list(rows.order_by("created_at").values_list("pk", "name", "owner_id", "ensemble"))
+    waiting = list(rows.order_by("created_at").values_list("pk", "name", "owner_id", "version__ensemble"))
     if not waiting:
         return
-    placed = set(Allocation.objects.filter(deployment__in=rows).values_list("pk", flat=True))
+    instances = Allocation.objects.filter(deployment__in=rows).exclude(desired=states.Desired.RETIRE)
+    placed = set(instances.values_list("deployment_id", "name"))
     for pk, called, owner_id, document in waiting:
         ensemble = document["V1"]
         for node_name, node in ensemble["nodes"].items():
             for name in node["allocations"]:
-                if (key := allocation_id(pk, node_name, name)) not in placed:
-                    spec = ensemble["allocations"][name]
+                if (pk, name) not in placed:
+                    key, spec = allocation_id(pk, node_name, name), ensemble["allocations"][name]
                     yield Unplaced(key, pk, called, owner_id, node.get("peer", ""), spec)

@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments.allocation.rules.usage import refuse_too_many, step_for
 from deployments.allocation.selectors import current, histories
-from deployments.allocation.services.control import allocation_restart_ask, allocation_stop_ask
+from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.selectors import allocation_of, allocation_view, allocations_visible_to, deployment_get

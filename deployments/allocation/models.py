@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 from django.db import models
+from django.db.models import F, Q
 from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.allocation.rules.failures import explain
+from deployments.rules.states import UNWANTED, Desired
 from node.models import Node
 from node.volume.people import keeper
 from node.workers.claims import Leased
 
+# The attempt that runs has to end: for good, or for the next one.
+STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
+# It is on its way from one attempt to the next.
+RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
+
 
 class Allocation(Recorded, Leased):
-    """An allocation of an ensemble on the node that runs it.
+    """An instance: one allocation of a version on one node. Its row is never reused or deleted to move it.
 
-    These are the possible changes of its status, as in `deployments.rules.states.ALLOCATION_ARROWS`. If an attempt is
-    followed by another one, the transaction that records its end sets the status back to pending.
-
-        pending -> completed | failed | running | terminated
-        running -> completed | failed | pending | stopped | terminated
-        standby -> pending | terminated
-        stopped -> pending | terminated
-        completed -> pending
-        failed -> pending
-        terminated -> pending
-
-    An ended allocation becomes pending only when somebody starts it again.
+    The fields `desired...` are its wish. `status` and what follows it are the facts that its node reports. If an
+    attempt is followed by another one, the transaction that records its end sets the status back to pending.
     """
 
     not_recorded = (
@@ -40,6 +37,8 @@ class Allocation(Recorded, Leased):
         "notes",
         "lease_until",
         "lease_token",
+        "version",
+        "generation",
     )
 
     class Status(models.TextChoices):
@@ -53,10 +52,24 @@ class Allocation(Recorded, Leased):
         TERMINATED = "terminated"
         STANDBY = "standby"
 
-    id = models.CharField(primary_key=True, max_length=255, help_text="<deployment>_<node>.<allocation>")
-    deployment = models.ForeignKey(
-        "deployments.Deployment", on_delete=models.CASCADE, related_name="allocations"
+    id = models.CharField(
+        primary_key=True,
+        max_length=255,
+        help_text="<deployment>_<node>.<allocation>; that of a later instance ends with ~<round>.",
     )
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="instances",
+        related_query_name="allocations",
+    )
+    # A version goes only with its deployment.
+    version = models.ForeignKey("deployments.Version", on_delete=models.DO_NOTHING, related_name="+")
+    round = models.PositiveIntegerField(
+        default=0, help_text="The bidding round that placed it. With its name, that names it on every site."
+    )
+    replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
+    current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
     node = models.ForeignKey(
         Node, on_delete=models.PROTECT, related_name="allocations", help_text="Provider."
@@ -74,6 +87,7 @@ class Allocation(Recorded, Leased):
     )
     dns_name = models.CharField(max_length=255)
     ports = models.JSONField(default=list, blank=True, help_text="[{public, private, protocol}]")
+    host = models.CharField(max_length=255, blank=True, help_text="Where another site has its public ports.")
     priv_addr = models.CharField(max_length=64, blank=True)
     exposed = models.CharField(
         max_length=200,
@@ -84,7 +98,23 @@ class Allocation(Recorded, Leased):
         default=0,
         help_text="The size of the ended execution, while it stays for results that were not stored.",
     )
+    desired = models.CharField(
+        max_length=7, default=Desired.RUN.value, choices=[(one.value, one.value) for one in Desired]
+    )
+    desired_attempt = models.PositiveIntegerField(
+        default=0, help_text="Above `attempt`: it is to start again."
+    )
+    desired_why = models.CharField(
+        max_length=120, blank=True, help_text="Why it is to stop or to start again."
+    )
+    leased = models.BooleanField(
+        default=False, help_text="Its site ends it without word of the orchestrator."
+    )
+    generation = models.BigIntegerField(default=0, help_text="That of its part when its wish last changed.")
     status = models.CharField(max_length=10, choices=Status.choices, default=Status.PENDING)
+    prepared_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="Since then it has its image, files and secrets."
+    )
     reason = models.CharField(max_length=40, blank=True, help_text="Named cause: exit_code, oom_killed, ...")
     detail = models.TextField(blank=True, help_text="The sentence behind the reason.")
     progress = models.CharField(max_length=120, blank=True, help_text="image 62 %")
@@ -111,17 +141,9 @@ class Allocation(Recorded, Leased):
         editable=False,
         help_text="How often in a row it has ended before it was up, or soon after.",
     )
-    start_wanted = models.BooleanField(default=False, help_text="Its level's turn has come.")
-    stop_wanted = models.BooleanField(default=False)
-    moves = models.BooleanField(
-        default=False,
-        editable=False,
-        help_text="It is placed again once it has stopped, as its node is taken back.",
-    )
     execution_id = models.CharField(
-        max_length=80, blank=True, help_text="The executor's name of the attempt."
+        max_length=80, blank=True, help_text="The executor's name of the attempt; empty before the first."
     )
-    restart_why = models.CharField(max_length=120, blank=True, help_text="It is being restarted, because ...")
     restart_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Its next attempt is not started before."
     )
@@ -131,6 +153,13 @@ class Allocation(Recorded, Leased):
 
     class Meta:
         ordering = ["deployment_id", "level", "id"]
+        constraints = [
+            models.UniqueConstraint(
+                fields=["deployment", "ensemble_node", "name"],
+                condition=Q(current=True),
+                name="one_current_instance",
+            )
+        ]
         indexes = [
             models.Index(fields=["node", "status"], name="allocation_on_node"),
             # These serve the lists of one person, of everybody, and of one status.
@@ -149,6 +178,28 @@ class Allocation(Recorded, Leased):
 
     def __str__(self) -> str:
         return f"{self.ensemble_node}.{self.name}"
+
+    @property
+    def public_id(self) -> str:
+        """The id of its allocation, which stays when that moves."""
+        return self.id.partition("~")[0]
+
+    @property
+    def stopping(self) -> bool:
+        """Whether its attempt has to end; see `STOPPING`."""
+        return self.desired in UNWANTED or self.desired_attempt > self.attempt
+
+    @property
+    def restarting(self) -> bool:
+        """Whether it is on its way to the next attempt; see `RESTARTING`."""
+        return self.desired == Desired.RUN and (
+            self.desired_attempt > self.attempt or self.restart_at is not None
+        )
+
+    @property
+    def restart_why(self) -> str:
+        """Why it is being restarted; empty if it is not."""
+        return self.desired_why if self.restarting else ""
 
     @property
     def keeper(self) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from deployments.allocation.services.control import allocation_stop_ask
 from deployments.behaviors import deployment_shutdown
 from deployments.container.messages import (
     ContainerListRequest,
@@ -14,6 +13,7 @@ from deployments.container.messages import (
 )
 from deployments.container.rules import allocation_id, name_for, started_alone, tree
 from deployments.container.selectors import external_item, external_rows, find, own_item, own_rows
+from deployments.engine.wishes import allocation_stop_ask
 from deployments.messages import DeploymentRequest
 from deployments.price.services import demand_agreement
 from deployments.selectors import demand_on

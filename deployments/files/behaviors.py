@@ -32,7 +32,7 @@ from deployments.files.messages import (
 from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.rules.repository import Repository
 from deployments.files.services import fetch, results_left, results_source, store_of, store_with
-from deployments.models import Allocation, Share
+from deployments.models import Allocation, Part
 from deployments.remote.behaviors import BASE
 from deployments.remote.services.jobs import job_of
 from deployments.rules import states
@@ -77,10 +77,10 @@ def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
 @behavior("/dms/ensemble/{id}/files", request=JobPartsRequest, response=Parts)
 def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     """Return chunks of files to a site that runs an allocation with them; as many as fit into a message."""
-    share = Share.objects.filter(
+    parts = Part.objects.filter(
         deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch
     ).select_related("deployment__owner")
-    row = share.first()
+    row = parts.first()
     used = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     used = used.exclude(status__in=states.ALLOCATION_TERMINAL)
     digests = {

@@ -109,7 +109,7 @@ def files_in_use() -> set[str]:
     A stopped deployment needs its files to start again in its kept containers.
     """
     needing = Q(status__in=states.UNFINISHED) | Q(pk__in=resumable().values("deployment"))
-    rows = Deployment.objects.filter(needing).values_list("ensemble", flat=True)
+    rows = Deployment.objects.filter(needing).values_list("version__ensemble", flat=True)
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     return {digest for document in rows.iterator() for digest in _files(document)} | set(named)
 

@@ -13,9 +13,13 @@ WORST = ("failed", "node lost", "unhealthy", "restarting", "stopped", "terminate
 class Row(Protocol):
     """The members of an allocation that its state depends on."""
 
-    restart_why: str
     status: str
     health: str
+
+    @property
+    def restart_why(self) -> str:
+        """Why it is being restarted; empty if it is not."""
+        ...
 
     @property
     def standing(self) -> str:

@@ -7,7 +7,7 @@ id, which is its inbox.
 from __future__ import annotations
 
 from capabilities.rules.refusal import not_found
-from deployments.allocation.services.control import allocation_start_ask
+from deployments.engine.wishes import allocation_start_ask
 from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation
 from deployments.remote import messages

@@ -64,7 +64,7 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
         if old is None or publisher is None or address.allocation not in names or not is_public(address, now):
             continue
         private = f"port {address.port} of {address.allocation} is not public"
-        if not (replaces or (old.completed_at > lately if old.completed_at else old.stop_wanted)):
+        if not (replaces or (old.completed_at > lately if old.completed_at else old.stopping)):
             record(new, "notice", f"{private}; that of {old} is")
         elif lacks_on(publisher, new, PUBLISH):
             record(

@@ -59,7 +59,7 @@ def allocation_at(address: WebAddress) -> Allocation | None:
     if deployment is None:
         return None
     node, _, name = address.allocation.partition(".")
-    rows = deployment.allocations.select_related("deployment", "node").defer("spec", "deployment__ensemble")
+    rows = deployment.allocations.select_related("deployment", "node").defer("spec")
     return rows.filter(ensemble_node=node, name=name).first()
 
 

@@ -21,12 +21,12 @@ from deployments.pages.sites import (
     Committed,
     Graph,
     JobOf,
-    ShareLine,
+    PartLine,
     bids_of,
     committed_of,
     graph_of,
     job_of,
-    shares_of,
+    parts_of,
 )
 from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
@@ -43,6 +43,8 @@ EVENTS_SHOWN = 200
 
 WEB_PAGES_SHOWN = 3
 
+LAUNCH = (states.PREPARING, states.COMMITTING, states.PROVISIONING)
+
 
 @dataclass(frozen=True, slots=True)
 class DeploymentPage:
@@ -52,7 +54,7 @@ class DeploymentPage:
     allocations: list[Allocation]
     allocations_total: int
     bids: Bids
-    shares: list[ShareLine]
+    parts: list[PartLine]
     job: JobOf | None
     committed: list[Committed]
     graph: Graph | None
@@ -90,7 +92,7 @@ class DeploymentPage:
     @property
     def stoppable(self) -> bool:
         """Whether the deployment can be shut down."""
-        return self.deployment.status not in states.TERMINAL and not self.deployment.stop_wanted
+        return self.deployment.status not in states.TERMINAL and not self.deployment.stopping
 
     @property
     def deletable(self) -> bool:
@@ -107,7 +109,7 @@ class DeploymentPage:
         """Whether its ended allocations can be started one by one; a deployment of one starts as a whole."""
         if self.deletable:
             return self.startable and self.allocations_total > 1
-        return self.deployment.phase == states.RUNNING and not self.deployment.stop_wanted
+        return self.deployment.launched and not self.deployment.stopping
 
     @property
     def deletion(self) -> str:
@@ -128,7 +130,7 @@ class DeploymentPage:
     @property
     def before_running(self) -> bool:
         """Whether the deployment has not run yet, so that stopping it is called cancelling."""
-        return self.deployment.phase in states.BEFORE_RUNNING
+        return self.deployment.status in LAUNCH and not self.deployment.launched
 
     @property
     def consequence(self) -> str:
@@ -165,26 +167,26 @@ def deployment_page(
     events = list(deployment.events.select_related("allocation").order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
     events_total = len(events) if len(events) < EVENTS_SHOWN else deployment.events.count()
     names = SiteNames()
-    bids, shares = bids_of(deployment, names, asked), shares_of(deployment, names)
+    bids, parts = bids_of(deployment, names, asked), parts_of(deployment, names)
     running = sum(allocation.status == "running" for allocation in allocations)
     return DeploymentPage(
         deployment=deployment,
         allocations=allocations,
         allocations_total=total,
         bids=bids,
-        shares=shares,
+        parts=parts,
         job=job_of(deployment, names),
         committed=committed_of(deployment, allocations),
-        graph=graph_of(deployment, allocations, shares, bids, names),
+        graph=graph_of(deployment, allocations, parts, bids, names),
         site_names={row.node.site: names.name(row.node.site) for row in allocations if row.node.site},
-        lost_sites={line.share.site for line in shares if line.lost},
+        lost_sites={line.part.site for line in parts if line.lost},
         steps=steps(
             status=deployment.status,
             created=deployment.created_at,
             bids_at=bids.newest.created_at if bids.newest else None,
             ended=deployment.completed_at,
             events=events,
-            notes=_notes(bids.counts, shares, allocations, total),
+            notes=_notes(bids.counts, parts, allocations, total),
             now=timezone.now(),
         ),
         timeline=timeline(deployment.created_at, [event for event in events if kind in ("", event.kind)]),
@@ -213,15 +215,14 @@ def _results(events: Iterable[DeploymentEvent]) -> dict[str, str]:
 
 
 def _notes(
-    bids: Mapping[str, int], shares: Iterable[ShareLine], allocations: list[Allocation], total: int
+    bids: Mapping[str, int], parts: Iterable[PartLine], allocations: list[Allocation], total: int
 ) -> dict[str, str]:
     """Return the notes beside the durations of the steps, by the name of the step."""
     notes: dict[str, str] = {}
     if total_bids := sum(bids.values()):
         notes["Bids"] = f"{total_bids - bids.get(Bid.Verdict.REFUSED, 0)} of {total_bids} offered"
-    newest = [line.share for line in shares]
-    newest = [share for share in newest if share.epoch == newest[0].epoch]
-    if waits_for := [share for share in newest if share.state in (share.State.WANTED, share.State.REFUSED)]:
+    newest = [line.part for line in parts if line.part.state != states.PartState.ENDED]
+    if waits_for := [part for part in newest if part.state in (part.State.WANTED, part.State.REFUSED)]:
         notes["Committing"] = f"{len(newest) - len(waits_for)} of {len(newest)} sites"
     elif allocations:
         notes["Committing"] = f"{total} of {total}"

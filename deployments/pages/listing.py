@@ -12,7 +12,7 @@ from django.db.models import Count, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
-from deployments.models import Allocation, Deployment, Share
+from deployments.models import Allocation, Deployment, Part
 from deployments.open.selectors import Publication, publications
 from deployments.queue.services.queue import places as queue_places
 from deployments.rules import outcomes
@@ -23,7 +23,7 @@ from node.peers.selectors.names import SiteNames
 PAGE_ROWS = 50
 PLACES_SHOWN = 3
 COLUMNS_READ = (
-    *("name", "status", "outcome", "reason", "stop_wanted", "demand", "site", "orchestrator_id"),
+    *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
     *("created_at", "queued_at", "running_at", "team_id", "owner__name", "owner__did"),
 )
 ASKED = ("q", "status", "owner", "site")
@@ -118,9 +118,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
         .annotate(count=Count("pk"))
     )
     gone = set(
-        Share.objects.filter(deployment__in=keys, state=Share.State.ALLOCATED)
-        .exclude(lost_at=None)
-        .values_list("deployment_id", "site")
+        Part.objects.filter(deployment__in=keys).exclude(lost_at=None).values_list("deployment_id", "site")
     )
     for line in grouped:
         if line["status"] == "running" and (line["deployment_id"], line["node__site"]) in gone:

@@ -12,9 +12,10 @@ from django.db.models import Count, F
 from deployments.graph.rules import word_of, worst
 from deployments.graph.selectors import edge_ends, ensemble_graph
 from deployments.matching import TERMS
-from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Share
-from deployments.pages.rules.graph import Drawing, Part, Vertex, Way, draw
+from deployments.models import Allocation, Bid, BidRequest, Deployment, Job, Part
+from deployments.pages.rules.graph import Drawing, Member, Vertex, Way, draw
 from deployments.placement.services.choice import comparison, priced_of, weights_for
+from deployments.remote.selectors import nodes_of
 from node.capability.rules.comparator import Line
 from node.graph.rules import Edge
 from node.machine.rules.resources import Resources, sum_of
@@ -83,10 +84,10 @@ class Bids:
 
 
 @dataclass(frozen=True, slots=True)
-class ShareLine:
+class PartLine:
     """The part of the deployment that another site runs."""
 
-    share: Share
+    part: Part
     site: str
     peer: Peer | None
     nodes: str
@@ -94,7 +95,7 @@ class ShareLine:
     @property
     def lost(self) -> bool:
         """Whether the site has been silent for so long that its part counts as lost."""
-        return self.share.lost_at is not None and self.share.state == Share.State.ALLOCATED
+        return self.part.lost_at is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,14 +198,13 @@ def _compared(
     }
 
 
-def shares_of(deployment: Deployment, names: SiteNames) -> list[ShareLine]:
-    """Return the parts of the deployment on other sites, those of the newest bidding round first."""
-    if deployment.site:
-        return []
-    rows = Share.objects.filter(deployment=deployment).order_by("-epoch", "site")
+def parts_of(deployment: Deployment, names: SiteNames) -> list[PartLine]:
+    """Return the parts of the deployment on other sites, the newest first."""
+    parts = [] if deployment.site else list(deployment.parts.order_by("-epoch", "site"))
+    nodes = nodes_of(parts)
     return [
-        ShareLine(share, names.name(share.site), names.peer(share.site), ", ".join(share.nodes))
-        for share in rows
+        PartLine(part, names.name(part.site), names.peer(part.site), ", ".join(nodes[part.pk]))
+        for part in parts
     ]
 
 
@@ -236,7 +236,7 @@ def committed_of(deployment: Deployment, allocations: Iterable[Allocation]) -> l
 def graph_of(
     deployment: Deployment,
     allocations: Sequence[Allocation],
-    shares: Iterable[ShareLine],
+    parts: Iterable[PartLine],
     bids: Bids,
     names: SiteNames,
 ) -> Graph | None:
@@ -245,7 +245,7 @@ def graph_of(
     nodes: Mapping[str, Any] = body.get("nodes") or {}
     if not nodes:
         return None
-    lost = {line.share.site for line in shares if line.lost}
+    lost = {line.part.site for line in parts if line.lost}
     rows: dict[str, list[Allocation]] = {}
     for row in allocations:
         rows.setdefault(row.ensemble_node, []).append(row)
@@ -276,7 +276,7 @@ def _vertex(
     name: str, rows: Sequence[Allocation], node: Node | None, lost: set[str], names: SiteNames
 ) -> Vertex:
     gone = node is not None and node.site in lost
-    parts = tuple(Part(row.name, word_of(row, gone=gone)) for row in rows)
+    parts = tuple(Member(row.name, word_of(row, gone=gone)) for row in rows)
     state = worst([part.state for part in parts])
     if node is None:
         return Vertex(name, "", state, parts)

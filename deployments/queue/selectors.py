@@ -11,7 +11,8 @@ from capabilities.services import sees_all
 from deployments.models import Deployment
 from deployments.queue.rules.fairness import used_of_entitlement
 from deployments.queue.services.fairness import Key, capacity, groups_of, held_now, key_of
-from deployments.queue.services.queue import QUEUED, Place, standing
+from deployments.queue.services.queue import Place, standing
+from deployments.rules.reasons import QUEUED
 from deployments.selectors import in_queue, visible_to
 
 

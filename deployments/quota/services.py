@@ -49,7 +49,7 @@ def used_by(
     rows = Deployment.objects.filter(owner__in=list(found), status__in=states.UNFINISHED)
     rows = rows.exclude(pk__in=[without, *predecessors])
     if succeeds:
-        rows = rows.exclude(stop_wanted=True, name=succeeds)
+        rows = rows.exclude(desired=states.Desired.STOP, name=succeeds)
     counted: dict[tuple[int, str], Amounts] = {}
     for row in (
         rows.only("owner_id", "demand", "predecessors", "running_at").order_by("created_at").iterator()

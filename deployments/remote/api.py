@@ -1,4 +1,4 @@
-"""REST resources of shares and jobs, read-only."""
+"""REST resources of parts and jobs, read-only. The API calls a part a share."""
 
 from __future__ import annotations
 
@@ -9,17 +9,41 @@ from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
 
 from capabilities.caller import identity_of
-from deployments.models import Job, Share
+from deployments.models import Allocation, Job, Part
+from deployments.remote.selectors import nodes_of
 from deployments.selectors import visible_to
 from node.peers.selectors.names import SiteNames
 
 
-class ShareSerializer(serializers.ModelSerializer[Share]):
-    """A share: the part of a deployment of this site that another site runs."""
+class ShareSerializer(serializers.ModelSerializer[Part]):
+    """The part of a deployment of this site that another site runs."""
 
     site_name = serializers.SerializerMethodField()
+    nodes = serializers.SerializerMethodField(help_text="Ensemble node to the id of the node that has it.")
+    ports = serializers.SerializerMethodField(help_text="Allocation to the ports it was given.")
+    host = serializers.SerializerMethodField(help_text="Where its public ports are.")
 
-    def get_site_name(self, row: Share) -> str:
+    def get_nodes(self, row: Part) -> dict[str, str]:
+        """Return the node of each ensemble node."""
+        return {one.ensemble_node: str(one.node_id) for one in self._instances(row)}
+
+    def get_ports(self, row: Part) -> dict[str, list[dict[str, object]]]:
+        """Return the ports of each allocation."""
+        return {one.name: [port | {"host": one.host} for port in one.ports] for one in self._instances(row)}
+
+    def get_host(self, row: Part) -> str:
+        """Return the host of its first allocation."""
+        return next((one.host for one in self._instances(row)), "")
+
+    def _instances(self, row: Part) -> list[Allocation]:
+        return [one for listed in self._nodes[row.pk].values() for one in listed]
+
+    @cached_property
+    def _nodes(self) -> dict[int, dict[str, list[Allocation]]]:
+        shown = self.root.instance
+        return nodes_of([shown] if isinstance(shown, Part) else list(shown or ()))
+
+    def get_site_name(self, row: Part) -> str:
         """Return this site's name for the other site."""
         return self._names.name(row.site)
 
@@ -28,7 +52,7 @@ class ShareSerializer(serializers.ModelSerializer[Share]):
         return SiteNames()
 
     class Meta:
-        model = Share
+        model = Part
         exclude = ("lease_until", "lease_token")
 
 
@@ -40,20 +64,20 @@ class JobSerializer(serializers.ModelSerializer[Job]):
         exclude = ("told",)
 
 
-class ShareViewSet(viewsets.ReadOnlyModelViewSet[Share]):
-    """Shares: the parts of deployments that other sites run, how far each is, and when its site last reported."""
+class ShareViewSet(viewsets.ReadOnlyModelViewSet[Part]):
+    """The parts of deployments that other sites run, how far each is, and when its site last reported."""
 
     capability: ClassVar = "/dms/node/deployment/info"
     serializer_class = ShareSerializer
-    queryset = Share.objects.none()
+    queryset = Part.objects.none()
     filterset_fields: ClassVar = {"deployment": ["exact"], "site": ["exact"], "state": ["exact"]}
     ordering_fields: ClassVar = ["created_at", "heard_at"]
     search_fields: ClassVar = ["site"]
     ordering: ClassVar = ["-created_at", "-pk"]
 
-    def get_queryset(self) -> QuerySet[Share]:
-        """Return the shares that the caller may see."""
-        return Share.objects.filter(deployment__in=visible_to(identity_of(self.request)).values("pk"))
+    def get_queryset(self) -> QuerySet[Part]:
+        """Return the parts that the caller may see."""
+        return Part.objects.filter(deployment__in=visible_to(identity_of(self.request)).values("pk"))
 
 
 class JobViewSet(viewsets.ReadOnlyModelViewSet[Job]):

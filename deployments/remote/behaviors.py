@@ -13,23 +13,23 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.control import (
+from deployments.bids.rules.sampling import Wave
+from deployments.bids.services.received_requests import SEND_BIDS, request_answer
+from deployments.bids.services.sampling import request_key
+from deployments.engine import provider
+from deployments.engine.wishes import (
     allocation_restart_ask,
     allocation_start_ask,
     allocation_stop_ask,
 )
-from deployments.bids.rules.sampling import Wave
-from deployments.bids.services.received_requests import SEND_BIDS, request_answer
-from deployments.bids.services.sampling import request_key
 from deployments.exec.behaviors import ExecResponse, exec_ticket
 from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation, Deployment
 from deployments.open.behaviors import OpenResponse, open_ticket
 from deployments.remote import messages
 from deployments.remote.services import jobs
-from deployments.remote.services.ended_jobs import job_end
 from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.jobs import job_of
+from deployments.remote.services.jobs import job_end, job_of
 from deployments.remote.services.leases import lease_at
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.remote.services.reports import report_answered
@@ -97,37 +97,33 @@ def deployment_edge(call: Call, request: messages.EdgeRequest) -> messages.EdgeR
     return messages.EdgeResponse(ok=near and wide, rtt_ms=rtt_ms, bw_kbps=bw_kbps)
 
 
+@behavior("/dms/deployment/part", request=messages.PartRequest, response=messages.JobState, changes=True)
+def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobState:
+    """Make this site's job of a deployment what its orchestrator wants; the answer has its state, and reports follow.
+
+    New instances are committed, all or none. A message with a generation that the job has reached changes nothing.
+    """
+    deployment = provider.part_accept(call.invoker, request, call.now)
+    ensemble_grant(call.invoker.did, request.ensemble_id)
+    return _state(deployment)
+
+
 @behavior(
     "/dms/deployment/commit", request=messages.CommitRequest, response=messages.CommitResponse, changes=True
 )
 def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.CommitResponse:
-    """Commit the resources and ports of bids: for all their allocations or none, until the allocations start."""
-    asked = jobs.Commitment(
-        ensemble_id=request.ensemble_id,
-        epoch=request.epoch,
-        nonce=request.nonce,
-        ensemble=request.ensemble,
-        peers=request.nodes,
-        name=request.name,
-        deadline_at=request.deadline,
-        attempts=request.attempts,
-        person=request.person,
-        volumes=request.volumes,
-    )
-    found = jobs.job_commit(call.invoker, asked, call.now)
+    """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
+    deployment = provider.job_commit(call.invoker, request, call.now)
     ensemble_grant(call.invoker.did, request.ensemble_id)
-    return messages.CommitResponse(**found)
+    return messages.CommitResponse(**jobs.committed(deployment))
 
 
 @behavior(
     "/dms/deployment/allocate", request=messages.AllocateRequest, response=messages.JobState, changes=True
 )
 def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
-    """Start a committed job; the answer has its state, and reports follow."""
-    deployment = jobs.job_allocate(
-        call.invoker, request.ensemble_id, request.epoch, request.environment, request.lease_s, call.now
-    )
-    return _state(deployment)
+    """Start a job that was committed whole; the answer has its state, and reports follow."""
+    return _state(provider.job_allocate(call.invoker, request, call.now))
 
 
 @behavior("/dms/deployment/revert", request=messages.OfEpoch, response=messages.JobState, changes=True)
@@ -153,7 +149,7 @@ def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
     """Report the state of a job to its orchestrator; the answer says whether the job is still wanted."""
     if request.ensemble_id != call.ensemble_id:
         raise Refusal("invalid_request", "EnsembleID is not the ensemble of the path", status=400)
-    why = job_reported(call.invoker.did, request.wire(), call.now)
+    why = job_reported(call.invoker.did, request, call.now)
     lease_s = None if why else lease_at(call.invoker.did, request.ensemble_id, request.epoch)
     return messages.Wanted(wanted=not why, why=why, lease_s=lease_s)
 

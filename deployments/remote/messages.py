@@ -20,6 +20,7 @@ from deployments.bids.rules.request import PREDECESSORS_MAX
 from deployments.exec.behaviors import ExecOptions
 from deployments.logs.rules.cursor import Cursor
 from deployments.logs.rules.query import PREVIOUS, LogQuery
+from deployments.rules.states import Desired
 from node.actors.rules.message import Message
 from node.volume.people import KEY_PATTERN
 
@@ -79,23 +80,12 @@ class OfEpoch(Message):
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
 
 
-class CommitRequest(OfEpoch):
-    """The part of an ensemble that a site has bid for, and the node for each ensemble node."""
+class PartOf(OfEpoch):
+    """What a provider needs to know of the deployment of which it runs a part."""
 
-    nonce: int = Field(alias="Nonce", ge=0, lt=2**63, description="Nonce of the bid request.")
     name: str = Field("", alias="Name", max_length=200)
     deadline: datetime | None = Field(
         None, alias="Deadline", description="Time by which the deployment must run."
-    )
-    nodes: dict[str, str] = Field(
-        alias="Nodes", min_length=1, description="The peer id for each ensemble node."
-    )
-    ensemble: dict[str, Any] = Field(alias="Ensemble", description="The part of the ensemble, as V1.")
-    attempts: dict[str, Annotated[int, Field(ge=0, lt=2**31)]] = Field(
-        default_factory=dict,
-        alias="Attempts",
-        max_length=10_000,
-        description="Number of earlier attempts of each allocation on other nodes; new attempts continue the count.",
     )
     person: str = Field(
         "",
@@ -108,6 +98,72 @@ class CommitRequest(OfEpoch):
         alias="Volumes",
         max_length=1_000,
         description="By peer id, the volumes that must exist there. Without one of them the commit is refused.",
+    )
+
+
+class WantedInstance(Message):
+    """An instance, which its name and its round identify, and the wish for it."""
+
+    name: str = Field(alias="Name", max_length=255)
+    round: int = Field(alias="Round", ge=0, lt=2**31, description="Nonce of the bid request that placed it.")
+    peer: str = Field(alias="Peer", max_length=160, description="Peer id of its node.")
+    desired: Desired = Field(alias="Desired", description="Only `hold` creates it, and needs a bid.")
+    attempts: int = Field(
+        0, alias="Attempts", ge=0, lt=2**30, description="Its attempts so far, on any node."
+    )
+    desired_attempt: int = Field(
+        0, alias="DesiredAttempt", ge=0, lt=2**31, description="It starts again until then."
+    )
+    leased: bool = Field(True, alias="Leased", description="It ends when the job's lease is over.")
+
+    @property
+    def key(self) -> tuple[str, int]:
+        """Its name and its round."""
+        return self.name, self.round
+
+
+class PartRequest(PartOf):
+    """Everything that an orchestrator wants of a site for one deployment. An instance that it leaves out is retired."""
+
+    generation: int = Field(alias="Generation", ge=1, lt=2**62, description="Grows with every change.")
+    instances: list[WantedInstance] = Field(alias="Instances", max_length=20_000)
+    ensemble: dict[str, Any] | None = Field(
+        None, alias="Ensemble", description="The part of the ensemble, as V1; none if everything is to stop."
+    )
+    environment: dict[str, str] = Field(
+        default_factory=dict,
+        alias="Environment",
+        max_length=10_000,
+        description="For instances that begin to run.",
+    )
+    lease_s: float = Field(
+        alias="LeaseSeconds",
+        gt=0,
+        le=LEASE_MAX_S,
+        description="Leased instances end after so long a silence.",
+    )
+
+    @field_validator("instances")
+    @classmethod
+    def _once(cls, instances: list[WantedInstance]) -> list[WantedInstance]:
+        if len({one.key for one in instances}) < len(instances):
+            raise ValueError("two instances have the same Name and Round")
+        return instances
+
+
+class CommitRequest(PartOf):
+    """The part of an ensemble that a site has bid for, and the node for each ensemble node."""
+
+    nonce: int = Field(alias="Nonce", ge=0, lt=2**63, description="Nonce of the bid request.")
+    nodes: dict[str, str] = Field(
+        alias="Nodes", min_length=1, description="The peer id for each ensemble node."
+    )
+    ensemble: dict[str, Any] = Field(alias="Ensemble", description="The part of the ensemble, as V1.")
+    attempts: dict[str, Annotated[int, Field(ge=0, lt=2**30)]] = Field(
+        default_factory=dict,
+        alias="Attempts",
+        max_length=10_000,
+        description="Number of earlier attempts of each allocation on other nodes; new attempts continue the count.",
     )
 
 
@@ -168,6 +224,13 @@ class JobState(Message):
     status: str = Field(alias="Status", max_length=20)
     reason: str = Field("", alias="Reason")
     lease_over: bool = Field(False, alias="LeaseOver", description="The job ended because its lease ran out.")
+    generation: int | None = Field(
+        None,
+        alias="Generation",
+        ge=0,
+        lt=2**62,
+        description="Of the wanted part; none if the job was committed whole.",
+    )
     allocations: list[dict[str, Any]] = Field(default_factory=list, alias="Allocations", max_length=10_000)
 
 

@@ -1,41 +1,36 @@
-"""The models of shares and jobs: the orchestrator's and the provider's record of the same part of a deployment."""
+"""The models of parts and jobs: the orchestrator's and the provider's record of the same part of a deployment."""
 
 from __future__ import annotations
 
 from django.db import models
 from django.utils import timezone
 
+from deployments.rules.states import PartState
 from node.workers.claims import Leased
 
 
-class Share(Leased):
-    """The part of a deployment that another site won in one bidding round (`epoch`), as the orchestrator records it.
+class Part(Leased):
+    """What one other site runs of a deployment, as the orchestrator records it: the instances on that site's nodes.
 
-        wanted -> committed -> allocating -> allocated -> ended
-        wanted | allocating -> refused -> reverting -> ended
-        any of them -> reverting -> ended
-
-    A worker reads from the row which message is due, and sends it to the site until the site has answered.
+    Each change of their wishes raises `generation`. A worker sends the whole wanted part until the site has reached it.
     """
 
-    class State(models.TextChoices):
-        """The progress of a share."""
+    State = PartState
 
-        WANTED = "wanted"
-        COMMITTED = "committed"
-        ALLOCATING = "allocating"
-        ALLOCATED = "allocated"
-        REFUSED = "refused"
-        REVERTING = "reverting"
-        ENDED = "ended"
-
-    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="shares")
+    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="parts")
     site = models.CharField(max_length=160, help_text="DID of the site.")
-    epoch = models.PositiveIntegerField(help_text="The round in which it won; a later one outbids it.")
-    state = models.CharField(max_length=10, choices=State.choices, default=State.WANTED)
-    nodes = models.JSONField(help_text="Ensemble node to the id of the node that has it.")
-    ports = models.JSONField(default=dict, blank=True, help_text="Allocation to the ports it was given.")
-    host = models.CharField(max_length=255, blank=True, help_text="Where its public ports are.")
+    epoch = models.PositiveIntegerField(help_text="The bidding round in which the site's job began.")
+    whole = models.BooleanField(default=False, help_text="The site runs a release that cannot change a part.")
+    state = models.CharField(
+        max_length=10,
+        choices=[(one.value, one.value.title()) for one in PartState],
+        default=PartState.WANTED.value,
+    )
+    generation = models.BigIntegerField(default=0, help_text="Counts the changes of what is wanted.")
+    observed_generation = models.BigIntegerField(
+        default=0, help_text="The generation that the site has reached."
+    )
+    refused_at = models.DateTimeField(null=True, blank=True, help_text="When it last did not keep a bid.")
     problem = models.JSONField(default=dict, blank=True, help_text="Why it refused.")
     trouble = models.CharField(max_length=500, blank=True, help_text="Why it could not be reached last.")
     tries = models.PositiveIntegerField(default=0, help_text="In a row without an answer.")
@@ -53,12 +48,19 @@ class Share(Leased):
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
     class Meta:
-        constraints = [
-            models.UniqueConstraint(fields=["deployment", "site", "epoch"], name="share_once_an_epoch")
-        ]
+        constraints = [models.UniqueConstraint(fields=["deployment", "site"], name="one_part_a_site")]
 
     def __str__(self) -> str:
-        return f"share of {self.site[-12:]} in {self.deployment}"
+        return f"part of {self.site[-12:]} in {self.deployment}"
+
+    @property
+    def behind(self) -> bool:
+        """Whether the site has not confirmed the last change."""
+        return self.observed_generation < self.generation
+
+
+# The name in releases 0.1 and 0.2.
+Share = Part
 
 
 class Job(models.Model):
@@ -73,12 +75,15 @@ class Job(models.Model):
     )
     site = models.CharField(max_length=160, help_text="DID of the site that orchestrates it.")
     epoch = models.PositiveIntegerField(help_text="The orchestrator's round; an older one counts no more.")
+    generation = models.BigIntegerField(
+        default=0, help_text="Of the wanted part; 0 if the orchestrator's release sends none."
+    )
     committed_until = models.DateTimeField(
         null=True, blank=True, help_text="It is let go of unless allocated."
     )
     lease_s = models.FloatField(
         default=0.0,
-        help_text="So long without its orchestrator it ends by itself, because another may take its place; 0: never.",
+        help_text="So long without its orchestrator its leased instances end; 0: never.",
     )
     lapsed = models.BooleanField(default=False, help_text="It has ended by itself: its lease was over.")
     sequence = models.BigIntegerField(default=0, help_text="The number of the newest report.")
@@ -93,3 +98,8 @@ class Job(models.Model):
 
     def __str__(self) -> str:
         return f"job {self.deployment_id[:8]} of {self.site[-12:]}"
+
+    @property
+    def whole(self) -> bool:
+        """Whether its orchestrator can only start and end it as a whole."""
+        return not self.generation

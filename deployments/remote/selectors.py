@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+
+from django.db.models import Q
 
 from capabilities.audit.selectors import names_of
 from capabilities.models import Identity
 from capabilities.rules.times import moment_of
 from capabilities.selectors import rows_of
 from capabilities.services import end_of, is_root
-from deployments.models import Allocation
+from deployments.models import Allocation, Part
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from node.cap import door
@@ -50,7 +52,7 @@ def jobs(identity: Identity) -> list[Job]:
         .filter(node__site="")
         .exclude(status__in=states.ALLOCATION_TERMINAL)
         .select_related("deployment", "owner", "node")
-        .defer("spec", "deployment__ensemble")
+        .defer("spec")
         .order_by("-created_at", "id")[: SHOWN * 5]
     )
     found: dict[tuple[str, str], Job] = {}
@@ -85,3 +87,17 @@ def _right(owner: Identity, path: str) -> tuple[bool, str, datetime | None]:
     root = answer.chain[-1].issuer
     name = names_of([root]).get(root, end_of(root))
     return True, f"a token from {name}, which came with the request", moment_of(answer.chain[0].expires_ns)
+
+
+def nodes_of(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:
+    """Return the instances that each part has now, by their ensemble nodes."""
+    found: dict[int, dict[str, list[Allocation]]] = {part.pk: {} for part in parts}
+    keys = {(part.deployment_id, part.site): part.pk for part in parts}
+    rows = Allocation.objects.filter(deployment__in={part.deployment_id for part in parts}).exclude(
+        node__site=""
+    )
+    kept = rows.filter(Q(current=True) | ~Q(desired=states.Desired.RETIRE)).select_related("node")
+    for row in kept.only("deployment", "ensemble_node", "name", "ports", "host", "node__site"):
+        if (key := keys.get((row.deployment_id, row.node.site))) is not None:
+            found[key].setdefault(row.ensemble_node, []).append(row)
+    return found

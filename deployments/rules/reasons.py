@@ -12,6 +12,8 @@ MEMBERS = ("subject", "peer", "check", "message", "path", "needed", "available",
 PASSING = "yes"
 # The check of a line that is no obstacle on its node: it says why no other node takes over.
 VOLUME_HERE = "volume.here"
+# So begins the reason of a deployment in the queue.
+QUEUED = "queued: "
 
 
 def line(reason: Reason, *, subject: str = "", peer: str = "") -> Line:
@@ -69,6 +71,11 @@ def shortage(reasons: Iterable[Mapping[str, str]]) -> str:
         else:
             parts.append(sentence(reason))
     return "; ".join(filter(None, dict.fromkeys(parts)))
+
+
+def queued_for(reasons: Iterable[Mapping[str, str]]) -> str:
+    """Return the reason of a deployment in the queue."""
+    return f"{QUEUED}{shortage(reasons)}"
 
 
 def too_late(status: str, waited: Sequence[Mapping[str, str]]) -> str:

@@ -1,44 +1,68 @@
-"""The state machines of deployments and allocations, as data.
-
-Deployment
-    Preparing     the site asks for bids and chooses among them
-    Committing    nodes commit resources and ports
-    Provisioning  allocations start, one level of depends_on after the other; again when one ends before it is up
-    Running       all allocations have started, and none keeps ending
-    Updating      lost ensemble nodes, or those that start again, are being placed
-    ShuttingDown  allocations are being stopped; followed by Completed, or by Failed if a failure is the cause
-    Completed     ended without a failure (terminal until somebody starts it again)
-    Failed        ended with a failure, which the reason names (likewise)
-
-Allocation
-    pending -> running -> completed | failed | stopped | terminated; pending may also end directly.
-    running -> pending, and pending -> pending: another attempt was requested, and starts after its pause.
-    completed, failed, stopped or terminated -> pending: somebody started it again.
-    standby: the allocation waits to replace another one.
-"""
+"""The states of deployments, allocations and parts, and the wishes for them. docs/engine.md has the diagrams."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 from types import MappingProxyType
 
-PREPARING = "Preparing"
-COMMITTING = "Committing"
-PROVISIONING = "Provisioning"
-RUNNING = "Running"
-UPDATING = "Updating"
-SHUTTING_DOWN = "ShuttingDown"
-COMPLETED = "Completed"
-FAILED = "Failed"
+
+class Status(StrEnum):
+    """The status of a deployment, with the names of the original. `engine.rules.status` derives it."""
+
+    PREPARING = "Preparing"  # the site asks for bids and chooses among them
+    COMMITTING = "Committing"  # nodes commit resources and ports
+    PROVISIONING = "Provisioning"  # allocations start, level by level; again when one ends before it is up
+    RUNNING = "Running"  # all allocations have started, and none keeps ending
+    UPDATING = "Updating"  # some allocations get another place, while the others go on
+    SHUTTING_DOWN = "ShuttingDown"
+    COMPLETED = "Completed"  # ended without a failure, until somebody starts it again
+    FAILED = "Failed"  # ended with a failure, which the reason names
+
+
+class AllocationStatus(StrEnum):
+    """What the node of an allocation reports, with the names of the original."""
+
+    PENDING = "pending"
+    RUNNING = "running"
+    STOPPED = "stopped"
+    FAILED = "failed"
+    COMPLETED = "completed"
+    TERMINATED = "terminated"
+    STANDBY = "standby"
+
+
+class Desired(StrEnum):
+    """The wish for an instance. That for a deployment is RUN or STOP."""
+
+    HOLD = "hold"  # it has room, until all sites of its round have committed
+    STANDBY = "standby"  # it is prepared, until what it replaces has ended
+    RUN = "run"
+    STOP = "stop"  # somebody may start it again
+    RETIRE = "retire"  # it never runs again
+
+
+class PartState(StrEnum):
+    """How far the job at another site is, as its orchestrator knows."""
+
+    WANTED = "wanted"
+    COMMITTED = "committed"
+    ALLOCATING = "allocating"
+    ALLOCATED = "allocated"
+    REFUSED = "refused"
+    REVERTING = "reverting"
+    ENDED = "ended"
+
+
+PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED = Status
 
 TERMINAL = frozenset({COMPLETED, FAILED})
-# Where an ended deployment continues when it is started again; that depends on how much of it has a place.
-_AGAIN = frozenset({PREPARING, PROVISIONING, RUNNING, UPDATING})
-
+_AGAIN = frozenset({PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING})
+# The changes of status that programs may see. The engine's property test holds it to them.
 ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
         PREPARING: frozenset({COMMITTING, SHUTTING_DOWN, FAILED}),
-        COMMITTING: frozenset({PROVISIONING, PREPARING, SHUTTING_DOWN, FAILED}),
+        COMMITTING: frozenset({PROVISIONING, PREPARING, UPDATING, SHUTTING_DOWN, FAILED}),
         PROVISIONING: frozenset({RUNNING, UPDATING, PREPARING, SHUTTING_DOWN, COMPLETED, FAILED}),
         RUNNING: frozenset({PROVISIONING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED}),
         UPDATING: frozenset({RUNNING, SHUTTING_DOWN, FAILED}),
@@ -48,11 +72,10 @@ ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     }
 )
 UNFINISHED = frozenset(ARROWS) - TERMINAL
-# In these states an ensemble node may still lack a place.
+# In these states an allocation may still lack a place.
 PLACING = frozenset({PREPARING, COMMITTING, UPDATING})
 # The states in which a deployment may have a reason.
 WITH_REASON = frozenset(ARROWS) - {COMPLETED}
-BEFORE_RUNNING = frozenset({PREPARING, COMMITTING, PROVISIONING})
 
 ALLOCATION_ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
@@ -66,8 +89,10 @@ ALLOCATION_ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     }
 )
 ALLOCATION_TERMINAL = frozenset({"completed", "failed", "terminated", "stopped"})
+WANTED = frozenset({Desired.HOLD, Desired.STANDBY, Desired.RUN})
+UNWANTED = frozenset(Desired) - WANTED
 
 
-def legal(source: str, target: str) -> bool:
-    """Return whether a deployment may change from `source` to `target`."""
-    return target in ARROWS.get(source, frozenset())
+def written_off(desired: str) -> AllocationStatus:
+    """Return the status of an instance whose end its node cannot report: it has failed if it was wanted."""
+    return AllocationStatus.FAILED if desired in WANTED else AllocationStatus.TERMINATED

@@ -10,8 +10,8 @@ from capabilities.key.rules.did import key_of
 from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
-from deployments.allocation.services.control import allocation_restart_ask
-from deployments.models import Allocation, Deployment, Secret, Share
+from deployments.engine.wishes import allocation_restart_ask
+from deployments.models import Allocation, Deployment, Part, Secret
 from deployments.rules import states
 from deployments.secret.messages import (
     AllocationSecretsRequest,
@@ -175,11 +175,11 @@ def _find(rows: QuerySet[Secret], name: str) -> Secret:
 )
 def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> AllocationSecretsResponse:
     """Give the secrets of an allocation to the site that starts it, encrypted for the key of that site."""
-    share = Share.objects.filter(deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch)
+    part = Part.objects.filter(deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch)
     rows = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment__owner")
     found = next((row for row in rows if str(row) == request.alloc_name), None)
-    if found is None or not share.exists() or found.deployment.stop_wanted:
+    if found is None or not part.exists() or found.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
     values = values_of(found.deployment.owner, named_by(found.spec))
     secrets_given(found, values)

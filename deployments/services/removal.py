@@ -24,7 +24,7 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
     Job,
-    Share,
+    Part,
 )
 from deployments.open.publishing import publications_end
 from deployments.rules import states
@@ -117,9 +117,9 @@ def take_away(removed: Callable[[str], None]) -> int:
     gone = 0
     unnamed_drop()  # those that something still mounted when their last deployment was deleted
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
-    # Keep the rows while a site has to be told to stop its share; after some hours it stops on its own.
+    # Keep the rows while a site has to be told to stop its part; after some hours it stops on its own.
     since = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s)
-    untold = Share.objects.filter(state=Share.State.REVERTING, stop_asked_at__gt=since)
+    untold = Part.objects.filter(state=Part.State.REVERTING, stop_asked_at__gt=since)
     marked = marked.exclude(pk__in=untold.values("deployment"))
     # Keep a job until its orchestrator knows that it has ended, or that site would start it again on another node.
     unheard = Job.objects.filter(over=False, confirmed_at__gt=since)

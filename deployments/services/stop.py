@@ -6,29 +6,36 @@ from datetime import datetime, timedelta
 
 from django.db.models import QuerySet
 
-from deployments.ensemble.model import Ensemble
-from deployments.models import Allocation, Deployment
+from deployments.models import STOPPING, Allocation, Deployment
 from deployments.queue.rules.demand import LASTS
-from deployments.rules import states
-from deployments.selectors import in_phase
+from deployments.rules.states import Desired
+from deployments.selectors import launched
 from deployments.services.timeline import announce, record
+from deployments.version.selectors import ensemble_in
 from node.models import Node
 from node.wake import wake
 
 ADVANCE = "workers.tasks.orchestrate.advance"
 
 
-def stop_ask(deployment: Deployment, text: str, *, actor: str = "") -> int:
-    """Request a shutdown and note it on the timeline; a repeated request only wakes the worker.
+def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool = False) -> int:
+    """Wish the end of a deployment, note that on the timeline, and wake the engine. With `failed`, it ends as Failed.
 
     Return 1 for the first request, 0 for others.
     """
-    asked = Deployment.objects.filter(pk=deployment.pk, stop_wanted=False).update(stop_wanted=True)
+    running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
+    asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
     if asked:
         record(deployment, "shutdown", text, actor=actor)
         announce(deployment)
     wake(ADVANCE, deployment.pk, queue="orchestrator")
     return asked
+
+
+def fail_ask(deployment: Deployment, why: str) -> int:
+    """Wish that a deployment ends as Failed, unless its end is wanted already. The caller wakes the engine."""
+    running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
+    return running.update(desired=Desired.STOP, failure=why, reason=why)
 
 
 def overdue_stop(node: Node, now: datetime) -> int:
@@ -37,14 +44,12 @@ def overdue_stop(node: Node, now: datetime) -> int:
     A deployment with only tasks then counts as failed, because its tasks did not complete.
     """
     asked = 0
-    for row in _running(node).filter(ensemble__V1__max_runtime__gt=0):
-        limit_s = Ensemble.from_document(row.ensemble).max_runtime_s
+    for row in _running(node).filter(version__ensemble__V1__max_runtime__gt=0):
+        limit_s = ensemble_in(row.version_id).max_runtime_s
         if row.running_at is None or not limit_s or now < row.running_at + timedelta(seconds=limit_s):
             continue
         text = f"it has run for {limit_s:g} s, its max_runtime"
-        if row.only_tasks:
-            Deployment.objects.filter(pk=row.pk, stop_wanted=False).update(fail_wanted=True, reason=text)
-        asked += stop_ask(row, text)
+        asked += stop_ask(row, text, failed=row.only_tasks)
     return asked + _outlasting_stop(node, now)
 
 
@@ -60,8 +65,7 @@ def _outlasting_stop(node: Node, now: datetime) -> int:
         if now < max(row.running_at or now, row.deadline_at) + timedelta(seconds=limit_s):
             continue
         text = f"it has run for longer than the {limit_s:g} s that its site announced"
-        Deployment.objects.filter(pk=row.pk, stop_wanted=False).update(fail_wanted=True, reason=text)
-        asked += stop_ask(row, text)
+        asked += stop_ask(row, text, failed=True)
     return asked
 
 
@@ -69,7 +73,7 @@ def overdue_allocations(node: Node, now: datetime) -> list[tuple[str, str, str]]
     """Return the attempts on the node that have reached their `max_runtime`: executor, execution id and reason."""
     found = []
     limited = Allocation.objects.filter(
-        node=node, status=Allocation.Status.RUNNING, stop_wanted=False, spec__max_runtime__gt=0
+        ~STOPPING, node=node, status=Allocation.Status.RUNNING, spec__max_runtime__gt=0
     ).values_list("executor", "execution_id", "spec__max_runtime", "started_at")
     for executor, execution_id, limit_ns, started_at in limited:
         limit_s = int(limit_ns) / 1e9
@@ -79,5 +83,4 @@ def overdue_allocations(node: Node, now: datetime) -> list[tuple[str, str, str]]
 
 
 def _running(node: Node) -> QuerySet[Deployment]:
-    rows = Deployment.objects.filter(in_phase(states.RUNNING), orchestrator=node, stop_wanted=False)
-    return rows.exclude(running_at=None)
+    return Deployment.objects.filter(launched(), orchestrator=node, desired=Desired.RUN)

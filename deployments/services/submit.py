@@ -25,12 +25,14 @@ from deployments.models import Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
+from deployments.rules import states
 from deployments.rules.confinement import allowances_needed, ensemble_violations
 from deployments.rules.machines import MAY_BE_APART
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import announce, record
+from deployments.version.services import version_create
 from deployments.vm.services import with_images
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, unfinished_called, volumes_adopted
@@ -120,8 +122,8 @@ def deployment_submit(
 ) -> Deployment:
     """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
 
-    `replace_same`: end the owner's deployments of the same name in the same transaction. The new one waits in the queue
-    for what they release.
+    `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
+    one is prepared.
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
@@ -137,24 +139,36 @@ def deployment_submit(
     config, bounded = bound_runtime(owner, volumes_adopted(owner, config))
     called = name_of(config, name)
     before = list(unfinished_called(owner, called)) if replace_same else []
-    if before and not queue:
-        queue, wait_s = True, _queue_seconds(queue_s)
     if not replace_same:
         refuse_second_writer(owner, called, config)
     volumes = volumes_told(owner, config, called)
     demand = demand_of(config)
     with transaction.atomic():
         for old in before:
-            stop_ask(old, f"replaced by a new deployment of {owner}", actor=owner.did)
-        enforce(owner, demand, succeeds=called, running_time_s=config.max_runtime_s or None)
+            if (
+                old.running_at is None
+                and old.status != states.UPDATING
+                and (old.predecessors or old.queued_at)
+            ):
+                # Nothing of it works yet, and it must not take over in between.
+                stop_ask(old, f"replaced by a new deployment of {owner}", actor=owner.did)
+        predecessors = [old.pk for old in before]
+        enforce(
+            owner,
+            demand,
+            succeeds=called,
+            predecessors=predecessors,
+            running_time_s=config.max_runtime_s or None,
+        )
+        key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
         deployment = Deployment.objects.create(
-            id=hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest(),
+            id=key,
+            version=version_create(key, 1, config, source=given.text, author=owner.did),
+            predecessors=predecessors,
             owner=owner,
             team=team,
             orchestrator=node,
             name=called,
-            source=given.text,
-            ensemble=config.document(),
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == "task" for spec in config.allocations.values()),
             demand=demand.document(),
@@ -173,7 +187,8 @@ def deployment_submit(
             record(deployment, "notice", told.sentence, volume=told.document())
         for old in before:
             record(deployment, "notice", f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
-        publications_pass_on(deployment, config, replaces=replace_same, now=now)
+        if not before:
+            publications_pass_on(deployment, config, replaces=replace_same, now=now)
         announce(deployment)
         wake(ADVANCE, deployment.pk, queue="orchestrator")
     return deployment

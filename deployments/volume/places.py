@@ -20,7 +20,7 @@ from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
 from deployments.bids.services.predecessors import claimant_for, claimant_of
 from deployments.ensemble.model import Ensemble, NodeSpec
-from deployments.models import Allocation, BidRequest, Deployment, Share
+from deployments.models import Allocation, BidRequest, Deployment
 from deployments.remote.volume.selectors import name_of
 from deployments.rules import states
 from deployments.services.timeline import record
@@ -140,7 +140,7 @@ def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:
     """Return unsaved rows for the new volumes of allocations that are placed and have not started."""
     if not names:
         return []
-    rows = Allocation.objects.filter(owner=owner, status=Allocation.Status.PENDING, stop_wanted=False)
+    rows = Allocation.objects.filter(owner=owner, status=Allocation.Status.PENDING, desired__in=states.WANTED)
     mounted = rows.order_by("created_at").values_list("pk", "node", "spec__volume")
     coming = {
         (node_id, one["src"]): key
@@ -198,7 +198,7 @@ def _may_leave(deployment: Deployment, place: Place) -> bool:
     if place.spec.failure_recovery != "redeploy" or place.spec.peer or not place.copies:
         return False
     home = place.home
-    lost = Share.objects.filter(deployment=deployment, state=Share.State.REVERTING).exclude(lost_at=None)
+    lost = deployment.parts.exclude(lost_at=None)
     if home is not None and home.site and lost.filter(site=home.site).exists():
         return True
     if deployment.status != states.UPDATING or deployment.running_at is None:
@@ -210,8 +210,6 @@ def _may_leave(deployment: Deployment, place: Place) -> bool:
 
 def note_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[str, Node]) -> None:
     """Say on the timeline which volumes the ensemble nodes leave behind as they come to these nodes."""
-    if Node.known.count() == 1:
-        return  # there is no other node on which a volume could stay
     places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors)
     for name, node in nodes.items():
         for text in places[name].left_behind(node):

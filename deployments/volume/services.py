@@ -78,7 +78,7 @@ def _name_before(owner: Identity, spec: AllocationSpec, ensemble: Ensemble, volu
 def _earlier(owner: Identity, name: str) -> Iterator[tuple[Mapping[str, Any], dict[str, str]]]:
     """Yield the earlier allocations of this name, the newest first, each with the images of its whole ensemble."""
     rows = Allocation.objects.filter(owner=owner, name=name, deployment__site="").order_by("-created_at")
-    for body, document in rows.values_list("spec", "deployment__ensemble")[:LOOKED_AT]:
+    for body, document in rows.values_list("spec", "version__ensemble")[:LOOKED_AT]:
         yield body, {key: _image(item) for key, item in document["V1"]["allocations"].items()}
 
 
@@ -102,7 +102,7 @@ def _alike(services: Mapping[str, str], ensemble: Ensemble) -> bool:
 
 def unfinished_called(owner: Identity, name: str) -> QuerySet[Deployment]:
     """Return the owner's deployments of this name that neither have ended nor are being stopped, the newest first."""
-    rows = Deployment.objects.filter(owner=owner, name=name, site="", stop_wanted=False)
+    rows = Deployment.objects.filter(owner=owner, name=name, site="", desired=states.Desired.RUN)
     return rows.filter(status__in=states.UNFINISHED).order_by("-created_at")
 
 
@@ -114,7 +114,7 @@ def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None
     wanted = _written(ensemble)
     if not wanted:
         return
-    for key, document in unfinished_called(owner, name).values_list("pk", "ensemble"):
+    for key, document in unfinished_called(owner, name).values_list("pk", "version__ensemble"):
         before = Ensemble.from_document(document)
         for service, volume in sorted(wanted & _written(before)):
             places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}
@@ -135,7 +135,7 @@ def writer_ending(allocation: Allocation) -> str:
     rows = Allocation.objects.filter(
         owner=allocation.owner_id, node=allocation.node_id, status=Allocation.Status.RUNNING
     )
-    ending = rows.filter(deployment__stop_wanted=True).exclude(deployment=allocation.deployment_id)
+    ending = rows.filter(deployment__desired=states.Desired.STOP).exclude(deployment=allocation.deployment_id)
     for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
         if shared := wanted & _writable(row.spec.get("volume")):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.

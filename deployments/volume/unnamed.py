@@ -79,11 +79,10 @@ def _ending(allocation: Allocation) -> Allocation | None:
         owner=allocation.owner_id,
         node=allocation.node_id,
         name=allocation.name,
-        start_wanted=True,
         deployment__name=allocation.deployment.name,
         deployment__person=allocation.deployment.person,
-        deployment__stop_wanted=True,
-    )
+        deployment__desired=states.Desired.STOP,
+    ).exclude(execution_id="")
     others = rows.exclude(status__in=states.ALLOCATION_TERMINAL).exclude(deployment=allocation.deployment_id)
     return others.select_related("deployment").first()
 
@@ -96,7 +95,9 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
     rows = [row for row in alike if name_parts(row.name)[1] == deployment.person]
     if own := next((row for row in rows if row.deployment_key == deployment.pk), None):
         return own.name
-    holders = Deployment.objects.filter(pk__in=[row.deployment_key for row in rows], stop_wanted=False)
+    holders = Deployment.objects.filter(
+        pk__in=[row.deployment_key for row in rows], desired=states.Desired.RUN
+    )
     running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
     had = {item.get("src") for item in allocation.spec.get("volume", ()) if item.get("unnamed")}
     found = next((row for row in rows if row.name in had), None)
@@ -140,7 +141,7 @@ def note_unused(allocation: Allocation) -> None:
     siblings = Allocation.objects.filter(deployment=deployment).values("name")
     # A job has only a part of the ensemble, so it cannot tell that a service is gone.
     gone = Q() if deployment.site else ~Q(allocation_name__in=siblings)
-    running = Deployment.objects.filter(status__in=states.UNFINISHED, stop_wanted=False)
+    running = Deployment.objects.filter(status__in=states.UNFINISHED, desired=states.Desired.RUN)
     rows = Volume.objects.filter(
         Q(allocation_name=allocation.name) | gone,
         node=allocation.node_id,

@@ -24,9 +24,9 @@ if __name__ == "__main__":
 
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services import lifecycle
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Share
 from deployments.remote.services import conversation
-from deployments.services.advance import deployment_advance
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
 from node.outside import OUTSIDE

@@ -21,7 +21,7 @@ ADVANCERS = 3
 
 def crowd(works: Sequence[Callable[[], Any]], deployment: str) -> None:
     """Do the works, and advance the deployment all the while."""
-    from deployments.services.advance import deployment_advance
+    from deployments.engine.advance import deployment_advance
 
     in_threads([*works, *[partial(deployment_advance, deployment)] * ADVANCERS])
     deployment_advance(deployment)
@@ -36,8 +36,8 @@ def shown(deployment: str) -> set[str]:
 
 def shut_down_and_advance(deployment: str) -> None:
     """Ask for the shutdown, as the behavior does."""
+    from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
-    from deployments.services.advance import deployment_advance
 
     Deployment.objects.filter(pk=deployment).update(stop_wanted=True)
     deployment_advance(deployment)
@@ -45,8 +45,8 @@ def shut_down_and_advance(deployment: str) -> None:
 
 def main(rounds: int) -> None:
     """Start, stop while starting, and end, each in a crowd."""
+    from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
-    from deployments.services.advance import deployment_advance
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE

@@ -20,9 +20,9 @@ ALLOWED = 3
 def main(rounds: int) -> None:
     """Submit at once; then lower the limit while everything that was let in is committed at once."""
     from capabilities.rules.refusal import Refusal
+    from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
     from deployments.quota.services import quota_set
-    from deployments.services.advance import deployment_advance
     from dmsweb.database.schema import migrate_if_needed
     from node.models import Reservation
     from node.outside import OUTSIDE

@@ -13,11 +13,12 @@ from django.conf import settings
 from django.utils import timezone
 
 from deployments.allocation.services import lifecycle
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import under_way
 from deployments.logs.rules.query import LogQuery
 from deployments.logs.rules.text import Piece
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance, under_way
 from node.models import Node, Reservation
 from tests.support.require import require
 from tests.support.services import wait_for

@@ -11,12 +11,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from deployments.services.start import deployment_start
 from django.utils import timezone
 from docker import DockerClient
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.services.control import (
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import (
     allocation_restart_ask,
     allocation_start_ask,
     allocation_stop_ask,
@@ -24,9 +26,7 @@ from deployments.allocation.services.control import (
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
-from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from node.actors.registry import Call
 from node.machine.services import kept

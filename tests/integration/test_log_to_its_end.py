@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.logs.rules.cursor import Cursor
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from tests.support.require import require
 from tests.support.services import wait_for

@@ -14,10 +14,10 @@ from django.conf import settings
 from django.db import close_old_connections
 
 from deployments.allocation.services.lifecycle import drop_leases
+from deployments.engine.advance import deployment_advance
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Node, Reservation
 from tests.support.require import require
 from tests.unit.deployments import world

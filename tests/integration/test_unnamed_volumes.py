@@ -11,12 +11,11 @@ from django.conf import settings
 from django.utils import timezone
 from docker import DockerClient
 
-from deployments.allocation.services.control import allocation_restart_ask
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import allocation_restart_ask, deployment_start
 from deployments.models import Deployment, DeploymentEvent
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
-from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.volume.unnamed import going_with, name_for
 from node.models import Volume

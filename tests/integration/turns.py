@@ -10,8 +10,8 @@ import pytest
 from docker import DockerClient
 
 from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from tests.integration.docker_rig import wait_for
 from tests.unit.deployments import world

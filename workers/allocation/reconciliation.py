@@ -18,12 +18,12 @@ from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.kept import containers_kept, kept_of
 from deployments.allocation.services.lifecycle import drop_leases, unfinished_on
 from deployments.allocation.services.uptime import deployments_settling
+from deployments.engine.due import under_way
+from deployments.engine.freed_resources import resources_freed
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.freed_resources import resources_freed
-from deployments.nodes.services.guests import guests_leave
+from deployments.nodes.services.guests import guests_due
 from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.rules import states
-from deployments.services.advance import under_way
 from deployments.services.stop import overdue_allocations, overdue_stop
 from node.models import Node
 from node.selectors import onboarded
@@ -64,7 +64,7 @@ def take_up(
         overdue_stop(node, timezone.now())
     with guarded("killing attempts beyond their maximum run time on", node.name):
         _end_overdue(node)
-    waiting = under_way(node)
+    waiting = under_way(node, timezone.now())
     for deployment_id in waiting:
         if deployment_id in list(REMOVING.values()):
             continue  # the removal advances it afterwards: an ended deployment leaves nothing on the machine
@@ -78,7 +78,8 @@ def take_up(
             node.refresh_from_db(fields=["draining_at", "drained_at", "drain_reason", "preferences"])
         resources_freed(node)
     with guarded("giving back to its owners", node.name):
-        guests_leave(node, timezone.now())
+        for deployment_id in guests_due(node, timezone.now()):
+            advance(deployment_id)
     for allocation_id, stopping in unfinished_on(node.pk):
         with guarded("starting or stopping", allocation_id):
             (stop if stopping else start)(allocation_id)

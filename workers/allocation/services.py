@@ -27,6 +27,7 @@ from deployments.allocation.services.kept import kept_of
 from deployments.allocation.services.lifecycle import (
     Ending,
     allocation_ended,
+    allocation_prepared,
     allocation_started,
     claim,
     claim_end,
@@ -38,12 +39,12 @@ from deployments.allocation.services.lifecycle import (
 )
 from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.allocation.services.uptime import allocations_up, settling
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
 from deployments.models import Allocation, Deployment
-from deployments.remote.services.ended_jobs import stop_grace_s
+from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules import states
 from deployments.secret.services import covers_of
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
 from deployments.tracing import following
@@ -111,8 +112,13 @@ def allocation_start(allocation_id: str) -> None:
 
 
 def _start_claimed(allocation: Allocation) -> None:
-    if allocation.stop_wanted:
+    if allocation.stopping:
         _stop_claimed(allocation, _usual_grace_s(allocation.pk))
+        return
+    if allocation.desired == states.Desired.STANDBY:
+        if prepare_claimed(allocation):
+            allocation_prepared(allocation)
+            advance(allocation.deployment_id)
         return
     if other := writer_ending(allocation):
         # A database must not open files that the one before still writes while it shuts down. The sweep tries again.
@@ -217,14 +223,14 @@ def _in_order(allocation: Allocation) -> Allocation | None:
 
 
 def _failed_to_start(allocation: Allocation, error: ExecutorError, end: End) -> None:
-    allocation.refresh_from_db(fields=["stop_wanted"])
+    allocation.refresh_from_db(fields=["desired", "desired_attempt"])
     detail = covers_of(allocation).masked(error.detail)
     logger.info("allocation %s did not start: %s: %s", allocation.pk, error.cause, detail)
-    if error.cause == Cause.ENGINE_UNREACHABLE and error.transient and not allocation.stop_wanted:
+    if error.cause == Cause.ENGINE_UNREACHABLE and error.transient and not allocation.stopping:
         # The engine may answer again before the deadline, so the sweep tries again.
         let_go(allocation, progress=f"waiting: {detail}")
         return
-    cause = Cause.STOPPED if allocation.stop_wanted else error.cause
+    cause = Cause.STOPPED if allocation.stopping else error.cause
     _finish(allocation, Ending(cause, detail), end)
 
 
@@ -235,7 +241,7 @@ def allocation_stop(allocation_id: str) -> None:
     allocation = claim(allocation_id, now=timezone.now(), lease_s=NUMBERS.step_lease_s + grace_s)
     if allocation is None:
         return
-    if not allocation.stop_wanted:
+    if not allocation.stopping:
         allocation.release()  # a late message has found the next attempt, which is due to start
         return
     with working_on(allocation):
@@ -254,7 +260,7 @@ def _usual_grace_s(allocation_id: str) -> float:
 def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
     try:
         executor = executor_of(allocation)
-        grace_s = stop_grace_s(allocation.deployment_id, timezone.now(), grace_s)
+        grace_s = stop_grace_s(allocation, timezone.now(), grace_s)
         execution = executor.stop(allocation.execution_id, grace_s)
     except ExecutorError as error:
         # An allocation that never ran does not wait for its engine: the sweep removes leftovers once it answers.

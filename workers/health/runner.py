@@ -21,10 +21,10 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
 from deployments.allocation.services.health import Checked, checked_on, health_note, specs_of
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.document import healthcheck_of
 from deployments.secret.rules.masking import Covers
 from deployments.secret.services import covers_on
-from deployments.services.advance import deployment_advance
 from workers.executors.base import Cause, Executor, ExecutorError, State
 from workers.health.checks import Answer, Asked, ask
 from workers.runtime.threads import Work, in_thread

@@ -14,8 +14,8 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.models import Job
 from deployments.remote.services import reports
-from deployments.remote.services.ended_jobs import job_end
 from deployments.remote.services.grants import ensemble_grant, ensemble_path
+from deployments.remote.services.jobs import job_end
 from deployments.tracing import following
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
@@ -54,7 +54,13 @@ class Report:
         answer = end.payload if isinstance(end.payload, dict) else {}
         reports.report_heard(self.job, self.document, self.digest, self.at, timezone.now(), answer)
         wanted = bool(answer.get("Wanted", True))
-        if not wanted:
+        # The orchestrator may want it again by now, and have said so.
+        if (
+            not wanted
+            and Job.objects.filter(
+                pk=self.job.pk, epoch=self.job.epoch, generation=self.job.generation
+            ).exists()
+        ):
             job_end(self.job.deployment, f"no longer wanted: {answer.get('Why', '')}"[:1000])
         return wanted
 

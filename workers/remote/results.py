@@ -27,7 +27,7 @@ from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
 from deployments.files.rules.results import Left, still_held
 from deployments.files.services import results_left, results_note
 from deployments.logs.rules.query import LogQuery
-from deployments.models import DOCUMENTS, Allocation, Share
+from deployments.models import DOCUMENTS, Allocation, Part
 from deployments.remote.services.routing import path_at, site_of
 from deployments.rules import states
 from node.machine.rules.quantities import show_bytes
@@ -72,13 +72,11 @@ class OfSite:
     """Asks the site that ran the allocation, with several messages at a time."""
 
     def __init__(self, allocation: Allocation, site: str) -> None:
-        share = (
-            Share.objects.filter(deployment=allocation.deployment_id, site=site).order_by("-epoch").first()
-        )
+        part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
         self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
         self._behavior = path_at(allocation.deployment_id, "results")
-        self._asked = {"Epoch": share.epoch if share else 0, "AllocName": str(allocation)}
+        self._asked = {"Epoch": part.epoch if part else 0, "AllocName": str(allocation)}
 
     def find(self) -> Found:
         """Ask what there is."""

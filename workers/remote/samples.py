@@ -13,7 +13,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.samples import is_kept, samples_keep
-from deployments.models import Allocation, AllocationSample, Share
+from deployments.models import Allocation, AllocationSample, Part
 from deployments.remote.services.routing import path_at
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
@@ -39,13 +39,13 @@ class RemoteSampler:
     def turn(self) -> int:
         """Ask once; return how many samples were stored."""
         running = self._running()
-        peers = {peer.did: peer for peer in Peer.objects.filter(did__in={share.site for share, _ in running})}
+        peers = {peer.did: peer for peer in Peer.objects.filter(did__in={part.site for part, _ in running})}
         asks: list[Ask] = []
         of: dict[int, dict[str, Allocation]] = {}
-        for share, rows in running:
-            if share.site in peers:
-                behavior = path_at(share.deployment_id, "stats")
-                asks.append(Ask(peers[share.site], behavior, {"Epoch": share.epoch}))
+        for part, rows in running:
+            if part.site in peers:
+                behavior = path_at(part.deployment_id, "stats")
+                asks.append(Ask(peers[part.site], behavior, {"Epoch": part.epoch}))
                 of[id(asks[-1])] = rows
         kept = 0
         for one, answer in ask_many(asks, timeout_s=NUMBERS.remote_samples_timeout_s):
@@ -58,18 +58,18 @@ class RemoteSampler:
                 logger.warning("usage on %s: not understood: %s", one.to, fault)
         return kept
 
-    def _running(self) -> list[tuple[Share, dict[str, Allocation]]]:
-        """Return the shares with running allocations, and these by id."""
+    def _running(self) -> list[tuple[Part, dict[str, Allocation]]]:
+        """Return the parts with running allocations, and these by id."""
         found = []
-        for share in Share.objects.filter(state=Share.State.ALLOCATED).order_by("pk"):
+        for part in Part.objects.filter(state=Part.State.ALLOCATED).order_by("pk"):
             rows = Allocation.objects.filter(
-                deployment=share.deployment_id,
-                node__in=list(share.nodes.values()),
+                deployment=part.deployment_id,
+                node__site=part.site,
                 status=Allocation.Status.RUNNING,
             )
             by_id = {row.pk: row for row in rows.defer("spec")}
             if by_id:
-                found.append((share, by_id))
+                found.append((part, by_id))
         return found
 
     def _samples(

@@ -31,8 +31,6 @@ from workers.allocation import reconciliation
 from workers.runtime import fencing
 
 logger = logging.getLogger(__name__)
-# Which ensemble nodes are redeployed when their node is lost.
-KNOWN: dict[tuple[str, str], bool] = {}
 COMPARE = "workers.tasks.execute.compare"
 RELEASE_VARIABLE, REFUSED_VARIABLE = "DMS_RELEASE", "DMS_REFUSED_FILE"
 
@@ -69,7 +67,7 @@ def _alive(node: Node, *, starting: bool) -> None:
         return
     if starting or Node.objects.filter(pk=node.pk).exclude(lost_at=None).exists():
         reconciliation.unwanted_remove(node)
-    staying = loss.not_redeployed(node, KNOWN)
+    staying = loss.not_redeployed(node)
     at = fencing.now_s()
     back = node_beat(node, timezone.now(), starting=starting)
     fencing.FENCE.heard(node.identity.did, at, staying)

@@ -14,12 +14,15 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from django.db import close_old_connections
+from django.db.models import Exists, OuterRef
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.due import jobs_left_alone
 from deployments.models import Allocation, Job
-from deployments.remote.services import ended_jobs
+from deployments.remote.services.jobs import jobs_due, lease_end, leased_in, must_end_at
 from deployments.rules import states
+from deployments.rules.states import UNWANTED
 from node.models import Node
 from node.wake import unsent
 from node.workers.rules import on_worker_node
@@ -55,15 +58,21 @@ class Leases:
 
     def turn(self) -> float:
         """Do what is late, and return the seconds until the next turn."""
-        rows = Job.objects.filter(deployment__status__in=states.UNFINISHED).select_related("deployment")
-        jobs = list(rows.only("lease_s", "confirmed_at", "next_at", "deployment__stop_wanted"))
+        leased = leased_in(OuterRef("pk"))
+        rows = Job.objects.filter(deployment__status__in=states.UNFINISHED).only(
+            "lease_s", "confirmed_at", "next_at"
+        )
+        jobs = list(rows)
         now = timezone.now()
+        ending = (
+            set(rows.filter(Exists(leased.filter(desired__in=UNWANTED))).values_list("pk", flat=True))
+            if jobs
+            else ()
+        )
         self._ends = {
-            job.pk: self._ends.get(job.pk) or ended_jobs.must_end_at(job)
+            job.pk: self._ends.get(job.pk) or must_end_at(job)
             for job in jobs
-            # A job that is not stopping has replaced the one whose end was noted: rounds share their id.
-            if job.deployment.stop_wanted
-            and (job.pk in self._ends or (job.lease_s and ended_jobs.lease_end(job) < now))
+            if job.pk in ending and (job.pk in self._ends or (job.lease_s and lease_end(job) < now))
         }
         if over := [pk for pk, at in self._ends.items() if at <= now]:
             self._end(over)
@@ -77,10 +86,12 @@ class Leases:
         """End the jobs whose lease was over before the last sweep should have run; return when the others follow."""
         sweep = timedelta(seconds=NUMBERS.sites_sweep_s + LOOK_S / 2)
         leased = [job for job in jobs if job.lease_s]
-        moments = [ended_jobs.lease_end(job) + sweep for job in leased if not job.deployment.stop_wanted]
+        moments = [lease_end(job) + sweep for job in leased]
         if any(at < timezone.now() for at in moments):
-            ended_jobs.jobs_lapse(timezone.now() - sweep)
-        return moments + [ended_jobs.must_end_at(job) for job in leased]
+            for pk in jobs_left_alone(timezone.now() - sweep):
+                with guarded("advancing", pk):
+                    run.advance(pk)
+        return moments + [must_end_at(job) for job in leased]
 
     def _renew(self, jobs: Collection[Job], *, timeout_s: float) -> None:
         """Send the late reports. A job without a lease needs them too, or its orchestrator counts it as lost."""
@@ -92,15 +103,14 @@ class Leases:
             and (now - job.confirmed_at).total_seconds() > LATE * min(job.lease_s or usual_s, usual_s)
         }
         if late:
-            reports_send([pk for pk in ended_jobs.jobs_due(now) if pk in late], timeout_s=timeout_s)
+            reports_send([pk for pk in jobs_due(now) if pk in late], timeout_s=timeout_s)
 
     def _end(self, jobs: Collection[str]) -> None:
-        """Kill what these jobs run on this node. Then store the ends, for as long as no other lease waits."""
-        rows = Allocation.objects.filter(deployment__in=jobs, node=self._node)
-        rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL)
-        left = list(rows)
-        if not all(row.stop_wanted for row in left):
-            rows.update(stop_wanted=True)
+        """Kill the leased instances of these jobs on this node. Then store the ends, while no other lease waits."""
+        rows = Allocation.objects.filter(
+            deployment__in=jobs, node=self._node, leased=True, desired__in=UNWANTED
+        )
+        left = list(rows.exclude(status__in=states.ALLOCATION_TERMINAL))
         having = executors(self._node.identity.did)
         for row in left:
             if row.status == Allocation.Status.RUNNING:

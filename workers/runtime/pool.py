@@ -30,7 +30,7 @@ LOOKUPS: Final = threading.Semaphore(4)
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class Lane:
     """A kind of task, of which `limit` may run at once in one worker.
 
     A small pool has less room: a kind gets half of what the other kinds leave. The last threads are for short tasks,
@@ -44,7 +44,7 @@ class Part:
     def __call__(
         self, holder: Callable[..., Holder] = lambda *_: ()
     ) -> Callable[[Callable[P, None]], Callable[P, None]]:
-        """Decorate the function of a task. `holder` gets its arguments, and says whose room in the part it takes."""
+        """Decorate the function of a task. `holder` gets its arguments, and says whose room in the lane it takes."""
 
         def decorate(work: Callable[P, None]) -> Callable[P, None]:
             @functools.wraps(work)
@@ -74,7 +74,7 @@ class Call:
     task: str
     args: tuple[object, ...]
     queue: str
-    part: Part
+    lane: Lane
     holder: Holder
     context: contextvars.Context = field(default_factory=contextvars.copy_context)
 
@@ -100,7 +100,7 @@ class Pool:
         self._lock = threading.Lock()
         self._running: set[tuple[str, str]] = set()
         self._waiting: dict[tuple[str, str], Call] = {}
-        self._held: defaultdict[Part, Holdings] = defaultdict(Holdings)
+        self._held: defaultdict[Lane, Holdings] = defaultdict(Holdings)
 
     def enter(self, call: Call) -> bool:
         """Return whether the call may run now. One that already runs is repeated afterwards, once."""
@@ -136,39 +136,39 @@ class Pool:
         """Return whether this call runs or waits here."""
         return (key := _key(task, args)) in self._running or key in self._waiting
 
-    def used(self, kind: Part) -> int:
+    def used(self, kind: Lane) -> int:
         """Return how many calls of a kind run."""
         with self._lock:
             return self._held[kind].of(())
 
     def _fits(self, call: Call) -> bool:
-        held = self._held[call.part]
+        held = self._held[call.lane]
         others = len(self._running) - held.of(())
-        size = self.size if call.part.urgent else self.size - SPARE_THREADS
+        size = self.size if call.lane.urgent else self.size - SPARE_THREADS
         room = part(size, others)
-        if call.holder and not call.part.urgent:
+        if call.holder and not call.lane.urgent:
             # Two holders cannot share one thread: the hanging pull of one would stop the starts of all.
             room = max(room, min(2, size - others))
-        limit = min(call.part.limit, room)
+        limit = min(call.lane.limit, room)
         # Even the smallest pool runs one call at a time.
         return not self._running or (call.key not in self._running and held.has_room(call.holder, limit))
 
     def _add(self, call: Call) -> None:
         self._running.add(call.key)
-        self._held[call.part].add(call.holder)
+        self._held[call.lane].add(call.holder)
 
     def _remove(self, call: Call) -> None:
         self._running.remove(call.key)
-        self._held[call.part].add(call.holder, -1)
+        self._held[call.lane].add(call.holder, -1)
 
 
 POOL: Final = Pool(NUMBERS.worker_threads)
-STARTS: Final = Part("starts", NUMBERS.starts_at_once)
-ENDS: Final = Part("ends", NUMBERS.ends_at_once, urgent=True)
+STARTS: Final = Lane("starts", NUMBERS.starts_at_once)
+ENDS: Final = Lane("ends", NUMBERS.ends_at_once, urgent=True)
 # Steps of deployments wait only for the database, so more at once would not be faster.
-STEPS: Final = Part("steps", NUMBERS.steps_at_once, urgent=True)
+STEPS: Final = Lane("steps", NUMBERS.steps_at_once, urgent=True)
 # For short messages to other sites, each of which may be silent.
-ASKS: Final = Part("asks", NUMBERS.peer_hellos_at_once)
+ASKS: Final = Lane("asks", NUMBERS.peer_hellos_at_once)
 
 
 @celeryd_after_setup.connect

@@ -26,10 +26,10 @@ from workers.executors.registry import executors
 from workers.executors.services import record_executors
 from workers.files.cleaning import clean_if_due
 from workers.runtime.alone import alone
-from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Part, holder_in, send_once
+from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Lane, holder_in, send_once
 from workers.volume.services import SIZES
 
-NETWORKS = Part("networks", 8)
+NETWORKS = Lane("networks", 8)
 
 
 @shared_task

@@ -6,9 +6,9 @@ from celery import shared_task
 
 from capabilities.rules.numbers import NUMBERS
 from workers.files.serving import serve as serve_parts
-from workers.runtime.pool import Part
+from workers.runtime.pool import Lane
 
-SERVES = Part("files", 2 * NUMBERS.files_asks_at_once)
+SERVES = Lane("files", 2 * NUMBERS.files_asks_at_once)
 
 
 @shared_task

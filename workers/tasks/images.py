@@ -12,9 +12,9 @@ from node.workers.rules import on_worker_node
 from workers.allocation import reconciliation
 from workers.image import cleaning, named
 from workers.runtime.alone import alone
-from workers.runtime.pool import Part, holder_in, send_once
+from workers.runtime.pool import Lane, holder_in, send_once
 
-PULLS = Part("images", 4)
+PULLS = Lane("images", 4)
 
 
 @shared_task

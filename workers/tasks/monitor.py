@@ -13,8 +13,9 @@ from capabilities.retention import sweep
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.token.services import warn
-from deployments.nodes.services.loss import nodes_watch, note_lost_nodes
-from deployments.services.advance import deployment_advance
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import on_lost_nodes
+from deployments.nodes.services.loss import note_lost_nodes
 from node.actors.nonces import purge
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
@@ -51,7 +52,7 @@ def nodes() -> None:
     """Find the nodes that are lost, and advance the deployments that must redeploy because of them."""
     for node in note_lost_nodes(timezone.now()):
         logger.warning("the node %s is lost", node)
-    for deployment_id in nodes_watch(timezone.now()):
+    for deployment_id in on_lost_nodes(timezone.now()):
         with guarded("advancing", deployment_id):
             deployment_advance(deployment_id)
 

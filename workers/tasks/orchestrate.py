@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from deployments.nodes.services.freed_resources import resources_freed
-from deployments.services.advance import deployment_advance
+from deployments.engine.advance import deployment_advance
+from deployments.engine.freed_resources import resources_freed
 from node.models import Node
 from node.selectors import host_node
 from workers.runtime.pool import STEPS

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from celery import shared_task
 
-from workers.runtime.pool import Part
+from workers.runtime.pool import Lane
 from workers.secret.fetching import give as give_secrets
 
-GIVES = Part("secrets", 8)
+GIVES = Lane("secrets", 8)
 
 
 @shared_task

@@ -1,4 +1,4 @@
-"""Tasks that deal with other sites for deployments, on the queue `network`: bids, shares, and reports of jobs."""
+"""Tasks that deal with other sites for deployments, on the queue `network`: bids, parts, and reports of jobs."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import received_requests, rounds
 from deployments.bids.services.received_requests import SEND_BIDS
-from deployments.models import BidRequest, Deployment, Share
-from deployments.nodes.services import redeploy
+from deployments.engine import due
+from deployments.engine.advance import deployment_advance
+from deployments.models import BidRequest, Deployment, Part
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
-from deployments.remote.services import conversation, ended_jobs, shares
+from deployments.remote.services import conversation, jobs, parts, wanted
 from deployments.remote.services.grants import ensemble_grant
-from deployments.services.advance import deployment_advance
 from deployments.services.timeline import REPORT
 from deployments.tracing import follows
 from node.models import Peer
@@ -33,14 +33,14 @@ from workers.remote.bids import bids_ask
 from workers.remote.reports import report_send
 from workers.remote.volumes import deleted_there, to_delete
 from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, Part, holder_in, send_once
+from workers.runtime.pool import ASKS, Lane, holder_in, send_once
 
 logger = logging.getLogger(__name__)
 BID = "/dms/deployment/bid"
-# Each of these has its own part of the pool, so that a site that does not answer delays only its own deployments.
-SHARES = Part("shares", NUMBERS.shares_at_once)
-ROUNDS = Part("rounds", NUMBERS.rounds_at_once)
-REPORTS = Part("reports", NUMBERS.reports_at_once, urgent=True)
+# Each of these has its own lane in the pool, so that a site that does not answer delays only its own deployments.
+PARTS = Lane("parts", NUMBERS.shares_at_once)
+ROUNDS = Lane("rounds", NUMBERS.rounds_at_once)
+REPORTS = Lane("reports", NUMBERS.reports_at_once, urgent=True)
 
 
 @shared_task(name=rounds.COLLECT)
@@ -81,50 +81,50 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
         logger.info("the bids for %s of %s were not delivered: %s", ensemble_id[:8], did, refusal.detail)
 
 
-@shared_task(name=shares.STEP)
-@SHARES(holder_in(Share, "site"))
-@follows(Share)
-def step(share_id: int) -> None:
-    """Send the due messages to a share's site until there are no more, or the site does not answer."""
-    while share := conversation.share_claim(share_id, timezone.now()):
+@shared_task(name=parts.STEP)
+@PARTS(holder_in(Part, "site"))
+@follows(Part)
+def step(part_id: int) -> None:
+    """Send the due messages to a part's site until there are no more, or the site does not answer."""
+    while part := conversation.part_claim(part_id, timezone.now()):
         try:
-            answered = _say(share)
+            answered = _say(part)
         finally:
-            share.release()
+            part.release()
         if answered is not None:
-            deployment_advance(share.deployment_id)
-        if not answered and not conversation.share_moved_on(share):
+            deployment_advance(part.deployment_id)
+        if not answered and not conversation.part_moved_on(part):
             return
 
 
-def _say(share: Share) -> bool | None:
+def _say(part: Part) -> bool | None:
     """Send the next message. Return whether the site accepted it, or None when there was none to send."""
-    message = conversation.message_due(share, timezone.now())
+    message = wanted.message_due(part, timezone.now())
     if message is None:
         return None
-    peer = Peer.objects.filter(did=share.site).first()
+    peer = Peer.objects.filter(did=part.site).first()
     try:
         if peer is None:
-            raise Unreachable("address", f"this site no longer knows {share.site}")
-        if message.behavior != conversation.REVERT:
+            raise Unreachable("address", f"this site no longer knows {part.site}")
+        if part.state not in conversation.ENDING:
             # Grant this first, because the site reports as soon as it has committed. The grant may also have expired
             # during a long interruption.
-            ensemble_grant(share.site, share.deployment_id)
-        if message.behavior == conversation.COMMIT:
+            ensemble_grant(part.site, part.deployment_id)
+        if message.commits:
             # A volume that its owner has deleted must not come back with its files.
             for volume in to_delete(peer):
-                if volume.owner_id == share.deployment.owner_id and peer.reaches(PEOPLE_SINCE):
+                if volume.owner_id == part.deployment.owner_id and peer.reaches(PEOPLE_SINCE):
                     deleted_there(peer, volume)
         # Try only once, because the row says when to try again.
         answer = ask(
             of_peer(peer), message.behavior, message.payload, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
         )
-        conversation.share_answered(share, message, answer.payload, timezone.now())
+        conversation.part_answered(part, message, answer.payload, timezone.now())
     except Unreachable as fault:
-        conversation.share_unreached(share, message, fault.detail, timezone.now())
+        conversation.part_unreached(part, message, fault.detail, timezone.now())
         return False
     except Refusal as refusal:
-        conversation.share_refused(share, message, refusal, timezone.now())
+        conversation.part_refused(part, message, refusal, timezone.now())
         return False
     return True
 
@@ -141,16 +141,14 @@ def report(deployment_id: str) -> None:
 @shared_task
 @alone
 def sweep() -> None:
-    """Do what a lost wake-up has left undone: open bidding rounds, due messages to shares, and due reports of jobs."""
+    """Do what a lost wake-up has left undone: open bidding rounds, due messages to parts, and due reports of jobs."""
     now = timezone.now()
     for request_id in rounds.rounds_uncollected(now):
         send_once(collect.name, request_id, queue=NETWORK)
-    for key in shares.shares_due(now):
+    for key in parts.parts_due(now):
         send_once(step.name, key, queue=NETWORK)
-    with guarded("ending", "jobs without an orchestrator"):
-        ended_jobs.jobs_let_go(now)
-    for deployment_id in (*redeploy.shares_watch(now), *queue.ask_again(now)):
+    for deployment_id in (*due.jobs_left_alone(now), *due.with_silent_sites(now), *queue.ask_again(now)):
         with guarded("advancing", deployment_id):
             deployment_advance(deployment_id)
-    for job in ended_jobs.jobs_due(now):
+    for job in jobs.jobs_due(now):
         send_once(report.name, job, queue=NETWORK)

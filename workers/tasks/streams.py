@@ -7,17 +7,17 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.selectors import holder_of
-from deployments.remote.services.reports import KEEP_LOG
+from deployments.remote.services.received_reports import KEEP_LOG
 from node.wake import NETWORK
 from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
 from workers.remote import results as remote_results
 from workers.remote.samples import RemoteSampler
 from workers.runtime.alone import alone
-from workers.runtime.pool import Part, send_once
+from workers.runtime.pool import Lane, send_once
 
-KEEPING = Part("logs from elsewhere", NUMBERS.remote_logs_at_once)
-COPYING = Part("results from elsewhere", NUMBERS.remote_logs_at_once)
+KEEPING = Lane("logs from elsewhere", NUMBERS.remote_logs_at_once)
+COPYING = Lane("results from elsewhere", NUMBERS.remote_logs_at_once)
 
 
 @shared_task(name=KEEP_LOG)

@@ -8,7 +8,7 @@ from celery import shared_task
 from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
-from deployments.models import Share
+from deployments.models import Part
 from deployments.remote.volume.messages import LIST
 from deployments.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
@@ -17,11 +17,11 @@ from node.volume.people import COMPARE, PEOPLE_SINCE
 from node.wake import NETWORK
 from workers.remote.volumes import compare_with, deleted_there, to_delete
 from workers.runtime.alone import alone
-from workers.runtime.pool import ASKS, Part, holder_in, send_once
+from workers.runtime.pool import ASKS, Lane, holder_in, send_once
 from workers.tasks.peers import with_site
 from workers.volume.services import MEASURE, REMOVE, SIZES, volume_remove
 
-WALKS = Part("volumes", 2)
+WALKS = Lane("volumes", 2)
 
 
 @shared_task(name=MEASURE)
@@ -53,7 +53,7 @@ def compare(did: str) -> None:
 @alone
 def known() -> None:
     """Compare the volumes with the sites that are known to have some, or that run something."""
-    running = Share.objects.filter(state=Share.State.ALLOCATED).values("site")
+    running = Part.objects.filter(state=Part.State.ALLOCATED).values("site")
     _with(Peer.objects.filter(Q(did__in=Volume.objects.values("node__site")) | Q(did__in=running)))
 
 

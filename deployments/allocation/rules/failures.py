@@ -70,6 +70,8 @@ CAUSES: Mapping[str, tuple[str, str]] = {
         "a node that reaches its site",
         "it restarts when the node is back, or on another node (failure_recovery: redeploy)",
     ),
+    "refused": ("a site that keeps its place free", "start it again later, or deploy it again"),
+    "dependency_failed": ("dependencies that get ready", "mend what it depends on, and start both again"),
     "gone": (
         "an allocation that runs until it is stopped",
         "something removed it from the machine; deploy it again",
@@ -78,6 +80,15 @@ CAUSES: Mapping[str, tuple[str, str]] = {
 MORE = ("an allocation that runs without failure", LOG)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
 OF_THE_MACHINE: Final = frozenset({"engine_restarted", "cut_off"})
+NODE_LOST: Final = "node_lost"
+DEPENDENCY_FAILED: Final = "dependency_failed"
+# Its site has no room for it, or declines it.
+REFUSED: Final = "refused"
+# Its provider has ended it, although the orchestrator did not ask for that.
+STOPPED_THERE: Final = "stopped_there"
+# Its provider has given it back, to be placed again: its lease or the guest hours are over.
+LEASE_OVER: Final = "lease_over"
+ENDED_THERE: Final = (STOPPED_THERE, LEASE_OVER)
 WORDS = {"oom_killed": "killed for memory", "idle_gpus": "idle GPUs"}
 LIMITS = {"oom_killed": "ram", "disk_limit": "disk"}
 

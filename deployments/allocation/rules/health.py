@@ -115,6 +115,18 @@ def resumed_at(health: Health, plan: Plan, *, now: float, name: str) -> float:
     return now + plan.interval_s * (zlib.crc32(name.encode()) % 1000) / 1000
 
 
+@dataclass(frozen=True, slots=True)
+class Unwaited:
+    """Allocations that run without being healthy, and on which no other depends, by name.
+
+    `kept` are those that their check never ends. A deployment does not wait for an unhealthy one of them.
+    """
+
+    names: frozenset[str] = frozenset()
+    kept: frozenset[str] = frozenset()
+    unhealthy: frozenset[str] = frozenset()
+
+
 def ready(status: str, health: str, awaited_to_end: bool) -> bool:
     """Return whether the dependents of an allocation may start: it is healthy, runs without a check, or has ended.
 

@@ -14,7 +14,7 @@ from django.utils import timezone
 from deployments.allocation.rules import health
 from deployments.allocation.services.recovery import group_goes_on
 from deployments.ensemble.model import KEEP
-from deployments.models import Allocation, Deployment
+from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
 from deployments.services.timeline import announce, record
 
 FIELDS = (
@@ -57,7 +57,7 @@ def first_health(spec: Mapping[str, Any]) -> dict[str, Any]:
 
 def checked_on(node_id: UUID) -> list[Checked]:
     """Return the allocations to check on a node: they run, have a health check, and nobody has asked to stop them."""
-    rows = Allocation.objects.filter(node_id=node_id, status=Allocation.Status.RUNNING, stop_wanted=False)
+    rows = Allocation.objects.filter(~STOPPING, node_id=node_id, status=Allocation.Status.RUNNING)
     return [Checked(*row) for row in rows.exclude(health=health.NONE).order_by().values_list(*FIELDS)]
 
 
@@ -70,19 +70,7 @@ def specs_of(allocation_ids: Iterable[str]) -> dict[str, Mapping[str, Any]]:
     return {pk: check for pk, spec in specs.items() if (check := health.check_of(spec))}
 
 
-@dataclass(frozen=True, slots=True)
-class Unwaited:
-    """Allocations that run without being healthy, and on which no other depends, by name.
-
-    `kept` are those that their check never ends. A deployment does not wait for an unhealthy one of them.
-    """
-
-    names: frozenset[str] = frozenset()
-    kept: frozenset[str] = frozenset()
-    unhealthy: frozenset[str] = frozenset()
-
-
-def unwaited(deployment: Deployment) -> Unwaited:
+def unwaited(deployment: Deployment) -> health.Unwaited:
     """Return the deployment's allocations that hold back nothing although they are not healthy."""
     rows = list(
         deployment.allocations.order_by().values_list(
@@ -102,7 +90,7 @@ def unwaited(deployment: Deployment) -> Unwaited:
     }
     kept = frozenset(name for name, (_, check) in found.items() if check.get("on_unhealthy") == KEEP)
     ill = frozenset(name for name in kept if found[name][0] == health.UNHEALTHY)
-    return Unwaited(frozenset(found), kept, ill)
+    return health.Unwaited(frozenset(found), kept, ill)
 
 
 def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool:
@@ -111,10 +99,10 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
     Returns False if the attempt has ended or is to stop.
     """
     attempt = Allocation.objects.filter(
-        pk=row.allocation_id, attempt=row.attempt, status=Allocation.Status.RUNNING, stop_wanted=False
+        ~STOPPING, pk=row.allocation_id, attempt=row.attempt, status=Allocation.Status.RUNNING
     )
     fields = {"health_failures": failures, "health_detail": detail, "health_checked_at": timezone.now()}
-    deployments = Deployment.objects.defer("source", "ensemble")
+    deployments = Deployment.objects.defer(*DOCUMENTS)
     # The health rarely changes. If it has not, one UPDATE is enough, without waiting for the deployment's row.
     if attempt.filter(health=state).update(**fields):
         allocation = Allocation.objects.only("node_id").get(pk=row.allocation_id)

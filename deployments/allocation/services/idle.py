@@ -9,7 +9,7 @@ from django.db.models import Q
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.allocation.rules.idle import Step, Told, idle, step
-from deployments.models import Allocation, AllocationSample
+from deployments.models import STOPPING, Allocation, AllocationSample
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
@@ -24,7 +24,7 @@ def idle_gpus(node: Node, now: datetime, *, remote: bool = False) -> list[tuple[
     With `remote`, this also writes notices about allocations on other sites, whose nodes end them by their own rules.
     """
     where = Q(node=node) | Q(node__site__gt="") if remote else Q(node=node)
-    rows = Allocation.objects.filter(where, status=Allocation.Status.RUNNING, stop_wanted=False)
+    rows = Allocation.objects.filter(where, ~STOPPING, status=Allocation.Status.RUNNING)
     since = now - timedelta(seconds=NUMBERS.gpu_idle_s + NUMBERS.gpu_idle_look_s)
     with_gpus = AllocationSample.objects.filter(allocation__in=rows, at__gte=since).exclude(gpus=[])
     found = []

@@ -64,4 +64,5 @@ def _may_start_again() -> Q:
     )
     since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
     crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since)
-    return startable & ~crashed_long_ago & ~Q(reason="disk_limit")
+    retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
+    return startable & ~crashed_long_ago & ~retired & ~Q(reason="disk_limit")

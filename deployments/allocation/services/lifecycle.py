@@ -6,7 +6,7 @@ report changes nothing.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
@@ -14,7 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import Case, QuerySet, Value, When
 from django.utils import timezone
 
 from capabilities.paging import under
@@ -36,8 +36,17 @@ from deployments.allocation.services.recovery import (
 )
 from deployments.allocation.services.uptime import settle_soon
 from deployments.ensemble.document import allocation_of
-from deployments.models import DOCUMENTS, Allocation, Deployment, Share
+from deployments.models import (
+    DOCUMENTS,
+    RESTARTING,
+    STOPPING,
+    Allocation,
+    AllocationAttempt,
+    Deployment,
+    Part,
+)
 from deployments.rules import states
+from deployments.rules.states import Desired
 from deployments.services.timeline import announce, record
 from node.machine.services.ledger import allocate, release
 from node.models import DOCUMENTS as NODE_DOCUMENTS
@@ -62,20 +71,15 @@ class Ending:
     exit_code: int | None = None
 
 
-def ask_start(deployment: Deployment, allocations: Iterable[Allocation]) -> None:
-    """Mark these allocations as due to start, and wake the workers of their nodes."""
-    asked = []
+def ask_start(allocations: Sequence[Allocation]) -> None:
+    """Open the first attempt of these allocations, and wake the workers of their nodes."""
     for allocation in allocations:
         allocation.attempt += 1
-        allocation.start_wanted = True
         allocation.execution_id = execution_id(allocation)
-        if Allocation.objects.filter(pk=allocation.pk, start_wanted=False).update(
-            start_wanted=True, attempt=allocation.attempt, execution_id=allocation.execution_id
-        ):
-            asked.append(allocation)
+        row = Allocation.objects.filter(pk=allocation.pk)
+        row.update(attempt=allocation.attempt, execution_id=allocation.execution_id)
         wake(START, allocation.pk, queue=node_queue(allocation.node_id))
-    attempts_open(asked)
-    announce(deployment)
+    attempts_open(allocations)
 
 
 def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | None:
@@ -84,7 +88,7 @@ def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | 
     unended = row.exclude(status__in=states.ALLOCATION_TERMINAL)
     # Most allocations are not part of a group's restart, so the cheaper condition is tried first.
     token = take(unended.filter(due_alone(now)), now=now, lease_s=lease_s)
-    if not token and row.exclude(restart_why="").exists():
+    if not token and row.filter(RESTARTING).exists():
         token = take(unended.filter(due(now)), now=now, lease_s=lease_s)
     allocation = with_all(row).first() if token else None
     if allocation is not None:
@@ -105,7 +109,7 @@ def with_execution(execution_id: str) -> Allocation | None:
 
 def must_stop(allocation_id: str) -> bool:
     """Return whether somebody has asked to stop the allocation."""
-    return Allocation.objects.filter(pk=allocation_id, stop_wanted=True).exists()
+    return Allocation.objects.filter(STOPPING, pk=allocation_id).exists()
 
 
 def claim_end(allocation: Allocation, *, now: datetime, lease_s: float) -> bool:
@@ -142,6 +146,15 @@ def _lock(deployment_id: str) -> None:
     Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).values_list("pk").first()
 
 
+def allocation_prepared(allocation: Allocation) -> None:
+    """Record that a claimed allocation has everything for its start, and give up the claim."""
+    with transaction.atomic():
+        _lock(allocation.deployment_id)
+        if allocation.held().update(prepared_at=timezone.now(), lease_until=None, progress=""):
+            record(allocation.deployment, "allocation", f"{allocation} is prepared", allocation=allocation)
+            announce(allocation.deployment, [allocation.node_id])
+
+
 def allocation_started(
     allocation: Allocation,
     *,
@@ -175,7 +188,6 @@ def allocation_started(
                 progress="",
                 reason="",
                 detail="",
-                restart_why="",
                 restart_at=None,
                 up_at=None,
                 held_bytes=0,
@@ -195,7 +207,7 @@ def allocation_started(
             allocation=allocation,
             status=Status.RUNNING,
         )
-        if allocation.restart_why:
+        if allocation.restarting:
             group_goes_on(allocation.deployment_id)
             settle_soon(allocation.deployment_id, allocation.node_id, allocation.early_ends)
         announce(allocation.deployment, [allocation.node_id])
@@ -243,7 +255,7 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
         )
         if not again:
             # The allocation does not start again, even if it waited for a restart.
-            Allocation.objects.filter(pk=allocation.pk).update(restart_why="", restart_at=None)
+            Allocation.objects.filter(pk=allocation.pk).update(desired_attempt=0, restart_at=None)
             release([allocation.pk])
             if allocation.awaited_to_end:
                 group_goes_on(allocation.deployment_id)
@@ -256,9 +268,9 @@ def _verdict(allocation: Allocation, ending: Ending) -> tuple[str, str, str]:
 
     A service that exits by itself has failed, unless its restart policy accepts exit code 0.
     """
-    if ending.cause == "completed" and allocation.type == "task" and allocation.restart_why:
+    if ending.cause == "completed" and allocation.type == "task" and allocation.restarting:
         return Status.COMPLETED, "completed", f"{allocation} completed before its group was restarted"
-    if allocation.stop_wanted and ending.cause in STOPPED:
+    if allocation.stopping and ending.cause in STOPPED:
         if ending.detail.startswith(KILLED):
             return Status.TERMINATED, KILLED, f"{allocation} was {ending.detail}"
         return Status.TERMINATED, "stopped", f"{allocation} stopped"
@@ -273,40 +285,52 @@ def _may_complete(allocation: Allocation) -> bool:
     return allocation.type == "task" or allocation_of(allocation.name, allocation.spec).may_complete
 
 
-def allocations_stop(allocations: Iterable[Allocation]) -> None:
-    """Ask to stop these allocations, and wake the workers of their nodes.
-
-    Each worker is woken only once per allocation; the periodic sweep finds what it misses.
-    """
-    for allocation in allocations:
-        if Allocation.objects.filter(pk=allocation.pk, stop_wanted=False).update(stop_wanted=True):
-            wake(STOP, allocation.pk, queue=node_queue(allocation.node_id))
-
-
-def terminate_pending(deployment: Deployment) -> None:
-    """End the allocations that no worker has begun to start. They have no execution to stop."""
-    pending = deployment.allocations.filter(status=Status.PENDING, start_wanted=False, node__site="")
-    for allocation in pending:
-        allocation.stop_wanted = True
+def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:
+    """Ask to stop or retire these allocations. Those of this site that have had no attempt end at once."""
+    rows.exclude(desired=Desired.RETIRE).update(desired=desired, desired_why=why[:120])
+    here = rows.filter(node__site="").exclude(status__in=states.ALLOCATION_TERMINAL)
+    unbegun = []
+    for key, node_id, execution in here.values_list("pk", "node_id", "execution_id"):
+        if execution:
+            wake(STOP, key, queue=node_queue(node_id))
+        else:
+            unbegun.append(key)
+    for allocation in with_all(Allocation.objects.filter(pk__in=unbegun)):
         allocation_ended(allocation, Ending("stopped", "never started"))
-    deployment.allocations.filter(status=Status.STANDBY).update(status=Status.TERMINATED)
+
+
+def allocations_write_off(rows: QuerySet[Allocation], cause: str, detail: str, now: datetime) -> None:
+    """Count allocations as ended without word of their nodes, and free what they hold on this site.
+
+    A node that comes back removes whatever has such a row.
+    """
+    keys = list(rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", flat=True))
+    status = Case(*(When(desired=one, then=Value(states.written_off(one).value)) for one in Desired))
+    Allocation.objects.filter(pk__in=keys).update(
+        status=status,
+        reason=cause,
+        detail=detail[:1000],
+        ended_at=now,
+        progress="",
+        desired_attempt=0,
+        restart_at=None,
+        lease_until=None,
+    )
+    attempts = AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None)
+    attempts.update(ended_at=now, cause=cause, detail=detail[:1000])
+    release(keys)
 
 
 def unfinished_on(node_id: UUID) -> list[tuple[str, bool]]:
     """Return the allocations of a node that wait for a worker, each with whether it is to be stopped."""
     now = timezone.now()
-    return list(
-        Allocation.objects.filter(node_id=node_id)
-        .filter(due(now))
-        .exclude(status__in=states.ALLOCATION_TERMINAL)
-        .filter(unclaimed(now))
-        .order_by("created_at")
-        .values_list("pk", "stop_wanted")
-    )
+    rows = Allocation.objects.filter(due(now), unclaimed(now), node_id=node_id)
+    unended = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("created_at")
+    return [(row.pk, row.stopping) for row in unended.only("desired", "desired_attempt", "attempt")]
 
 
 def drop_leases(node_id: UUID) -> None:
-    """Free the claims that ended workers of this node have left. Those of the host node also claim shares."""
+    """Free the claims that ended workers of this node have left. Those of the host node also claim parts."""
     free_abandoned(Allocation.objects.filter(node_id=node_id))
     if not on_worker_node():
-        free_abandoned(Share.objects.all())
+        free_abandoned(Part.objects.all())

@@ -13,16 +13,18 @@ from deployments.allocation.rules.failures import explain
 from deployments.allocation.rules.health import STARTING
 from deployments.allocation.services.uptime import ended_early
 from deployments.ensemble.model import Ensemble
-from deployments.models import Allocation, AllocationAttempt, Deployment
+from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
+from deployments.rules.states import Desired
+from deployments.services.stop import fail_ask
 from deployments.services.timeline import record
+from deployments.version.selectors import ensemble_in
 from node.wake import node_queue, wake
 
 START = "workers.tasks.execute.start"
 STOP = "workers.tasks.execute.stop"
 WAKE_AFTER_S = 0.05
 Status = Allocation.Status
-GOING_ON = (states.PROVISIONING, states.RUNNING, states.UPDATING)
 
 
 def execution_id(allocation: Allocation) -> str:
@@ -65,7 +67,7 @@ def _open(allocation: Allocation) -> QuerySet[AllocationAttempt]:
 
 
 def due(now: datetime) -> Q:
-    """Return the condition for allocations that a worker may start or stop now.
+    """Return the condition for allocations that a worker may prepare, start or stop now.
 
     A start is due when its pause is over. A group that restarts is stopped from its last level to its first, and none
     of it starts before all of it has stopped. Then each level waits for the one before, as at the first start: until
@@ -73,13 +75,12 @@ def due(now: datetime) -> Q:
     claimed a running allocation is about to note its end, so the levels above wait for that, too.
     """
     others = Allocation.objects.filter(deployment_id=OuterRef("deployment_id"))
-    group = others.exclude(restart_why="")
-    stopping = group.filter(stop_wanted=True).exclude(status__in=states.ALLOCATION_TERMINAL)
+    stopping = others.filter(RESTARTING, STOPPING).exclude(status__in=states.ALLOCATION_TERMINAL)
     unready = Q(health=STARTING) | Q(awaited_to_end=True) | Q(lease_until__gt=now)
-    awaited = (~Q(restart_why="") & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
+    awaited = (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
     lower = others.filter(awaited, level__lt=OuterRef("level"))
     start = _start_is_due(now) & Q(~Exists(stopping)) & Q(~Exists(lower))
-    stop = Q(stop_wanted=True) & Q(~Exists(stopping.filter(level__gt=OuterRef("level"))))
+    stop = STOPPING & Q(~Exists(stopping.filter(level__gt=OuterRef("level"))))
     return due_alone(now) | start | stop
 
 
@@ -92,27 +93,29 @@ def noted_as_running_before(allocation: Allocation) -> list[str]:
 
 def due_alone(now: datetime) -> Q:
     """Return the same condition for allocations that are not part of a group's restart."""
-    return Q(restart_why="") & (_start_is_due(now) | Q(stop_wanted=True))
+    return ~RESTARTING & (_start_is_due(now) | STOPPING)
 
 
 def _start_is_due(now: datetime) -> Q:
-    return Q(start_wanted=True, status=Status.PENDING) & (Q(restart_at=None) | Q(restart_at__lte=now))
+    begun = ~Q(execution_id="") & (Q(restart_at=None) | Q(restart_at__lte=now))
+    return Q(status=Status.PENDING) & (begun | Q(desired=Desired.STANDBY, prepared_at=None))
 
 
 def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, now: datetime) -> bool:
     """Ask for another attempt if the ensemble's recovery rules allow it. Return False if the end is final."""
     deployment = Deployment.objects.get(pk=allocation.deployment_id)
     row = Allocation.objects.get(pk=allocation.pk)
-    if deployment.stop_wanted or deployment.status not in GOING_ON:
+    if deployment.stopping or row.desired != Desired.RUN:
         return False
-    if row.stop_wanted and row.restart_why:
-        attempt_again(row, row.restart_why, now, pause_s=0.0, scope=None)
+    if row.desired_attempt > row.attempt:
+        attempt_again(row, row.desired_why, now, pause_s=0.0, scope=None)
         group_goes_on(row.deployment_id)
         return True
-    if not failed or row.stop_wanted:
+    ensemble = ensemble_in(deployment.version_id)
+    if not failed or row.name not in ensemble.allocations:
         return False
-    ensemble = Ensemble.from_document(deployment.ensemble)
-    rows = {item.name: item for item in deployment.allocations.filter(node__site="").defer("spec")}
+    here = deployment.allocations.filter(node__site="", name__in=list(ensemble.allocations))
+    rows = {item.name: item for item in here.defer("spec")}
     listed = list(ensemble.allocations)
     order = sorted(rows, key=lambda name: (rows[name].level, listed.index(name)))
     past = [
@@ -140,18 +143,23 @@ def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, n
     )
     for name in reversed(decision.names):
         other = rows[name]
-        if name != row.name and other.status == Status.RUNNING and not other.stop_wanted:
-            Allocation.objects.filter(pk=other.pk).update(
-                stop_wanted=True, restart_why=f"with {row}: {explain(cause)}"[:120]
-            )
+        if name != row.name and other.status == Status.RUNNING and not other.stopping:
             record(
                 deployment,
                 "recovery",
                 f"{other} restarts together with {row}: {explain(cause)}",
                 allocation=other,
             )
-            wake(STOP, other.pk, queue=node_queue(other.node_id))
+            attempt_end_ask(other, f"with {row}: {explain(cause)}")
     return True
+
+
+def attempt_end_ask(row: Allocation, why: str) -> None:
+    """Ask for the end of an allocation's attempt, and for the next one."""
+    Allocation.objects.filter(pk=row.pk).update(
+        desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=why[:120]
+    )
+    wake(STOP, row.pk, queue=node_queue(row.node_id))
 
 
 def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, scope: int | None) -> None:
@@ -162,9 +170,7 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
         status=Status.PENDING,
         attempt=row.attempt,
         execution_id=row.execution_id,
-        start_wanted=True,
-        stop_wanted=False,
-        restart_why=why[:120],
+        desired_why=why[:120],
         restart_at=now + timedelta(seconds=pause_s),
         lease_until=None,
         ended_at=None,
@@ -183,9 +189,9 @@ def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, s
 
 def group_goes_on(deployment_id: str) -> None:
     """Wake the workers for all allocations that wait for others of their group. `due` decides which may proceed."""
-    waiting = Allocation.objects.filter(deployment_id=deployment_id).exclude(restart_why="")
-    stops = waiting.filter(stop_wanted=True, status=Status.RUNNING)
-    starts = waiting.filter(start_wanted=True, stop_wanted=False, status=Status.PENDING)
+    waiting = Allocation.objects.filter(RESTARTING, deployment_id=deployment_id, node__site="")
+    stops = waiting.filter(STOPPING, status=Status.RUNNING)
+    starts = waiting.filter(~STOPPING, status=Status.PENDING)
     for task, rows in ((STOP, stops), (START, starts)):
         for key, node_id in rows.order_by("level", "pk").values_list("pk", "node_id"):
             wake(task, key, queue=node_queue(node_id))
@@ -195,4 +201,4 @@ def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: s
     text = f"{row} failed too often, most recently: {explain(cause)}"
     record(deployment, "recovery", text, allocation=row, cause=cause)
     if ensemble.escalation_strategy == "teardown":
-        Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True, fail_wanted=True, reason=text)
+        fail_ask(deployment, text)

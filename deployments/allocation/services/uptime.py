@@ -78,7 +78,8 @@ def trouble_of(deployment: Deployment) -> tuple[bool, str]:
     """
     restless = Q(early_ends__gt=0, up_at=None) & ~Q(status__in=states.ALLOCATION_TERMINAL)
     ill = Q(status=Status.RUNNING, health=health.UNHEALTHY)
-    rows = deployment.allocations.filter(restless | ill | Q(status=Status.FAILED)).defer("spec")
+    kept = deployment.allocations.exclude(desired=states.Desired.RETIRE)
+    rows = kept.filter(restless | ill | Q(status=Status.FAILED)).defer("spec")
     found = list(rows.order_by("-early_ends", "level", "pk")[:100])
     for row in found:
         if row.early_ends and row.up_at is None and row.status not in states.ALLOCATION_TERMINAL:

@@ -22,9 +22,11 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_told
-from deployments.models import Bid, BidRequest, Deployment, Share
+from deployments.models import Bid, BidRequest, Deployment, Part
+from deployments.remote.rules.parts import PARTS_SINCE
 from deployments.rules import states
 from deployments.rules.reasons import Line, complete, line
+from deployments.version.selectors import ensemble_in
 from node.machine.services.capacity import Fitting
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
@@ -77,7 +79,7 @@ def round_open(
 def _has_remote_edges(deployment: Deployment) -> bool:
     """Return whether the deployment has edges and allocations on other sites: their connections must be measured."""
     return (
-        bool(deployment.ensemble["V1"].get("edges"))
+        bool(ensemble_in(deployment.version_id).edges)
         and deployment.allocations.exclude(node__site="").exists()
     )
 
@@ -175,26 +177,32 @@ def sites_to_ask(
 
 
 def refusers(deployment: Deployment) -> dict[str, str]:
-    """Return the sites that recently broke a bid or are lost now, each with what happened."""
-    rows = Share.objects.filter(deployment=deployment).order_by("pk")
-    gone = rows.filter(state=Share.State.REVERTING).exclude(lost_at=None)
-    found = dict.fromkeys(
-        gone.values_list("site", flat=True), "it was lost, and has not confirmed that it stopped its part"
-    )
-    for site, problem in _lately(rows).values_list("site", "problem"):
-        found[site] = f"it did not keep an earlier bid: {problem.get('detail', '')}"
+    """Return the sites to leave out of a round, each with the reason."""
+    found = {}
+    for part in deployment.parts.order_by("pk"):
+        if _lately(part):
+            found[part.site] = f"it did not keep an earlier bid: {part.problem.get('detail', '')}"
+        elif part.lost_at is not None:
+            found[part.site] = "it was lost, and has not been heard of since"
+        elif part.whole and part.state != states.PartState.ENDED and not changes_parts(part.site):
+            found[part.site] = "it has a part of this deployment, and its release cannot take a second one"
     return found
 
 
 def refused_lately(deployment: Deployment) -> bool:
     """Return whether a site is left out for a while because it broke a bid: it may bid again later."""
-    return _lately(Share.objects.filter(deployment=deployment)).exists()
+    return any(map(_lately, deployment.parts.all()))
 
 
-def _lately(shares: QuerySet[Share]) -> QuerySet[Share]:
-    """Return the shares that their site refused a short time ago, also those that are still being ended for that."""
+def _lately(part: Part) -> bool:
     since = timezone.now() - timedelta(seconds=NUMBERS.share_refused_s)
-    return shares.exclude(problem={}).exclude(stop_asked_at__lte=since)
+    return part.refused_at is not None and part.refused_at > since
+
+
+def changes_parts(site: str) -> bool:
+    """Say whether a site runs a release that can change a part."""
+    peer = Peer.objects.filter(did=site).only("version").first()
+    return peer is not None and peer.reaches(PARTS_SINCE)
 
 
 def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
@@ -283,7 +291,7 @@ def round_begin(request_id: int, now: datetime) -> BidRequest | None:
     request = rows.select_related("deployment").first()
     if request is None or request.deployment is None:
         return None
-    if request.deployment.stop_wanted or request.deployment.status not in LOOKING:
+    if request.deployment.stopping or request.deployment.status not in LOOKING:
         round_close(request, now)
         return None
     request.closes_at = now + timedelta(seconds=NUMBERS.bid_window_s)

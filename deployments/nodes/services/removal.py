@@ -10,13 +10,15 @@ from django.db import transaction
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.allocation.services.lifecycle import Ending, allocation_ended, with_all
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation
 from deployments.rules import states
-from deployments.services.stop import stop_ask
+from deployments.services.stop import ADVANCE, fail_ask
+from deployments.services.timeline import record
 from node.actors.registry import Call
 from node.machine.services.hardware import node_event
 from node.models import Node, Onboarding
 from node.selectors import host_node
+from node.wake import wake
 from node.workers.selectors import away_since
 from node.workers.services import leave
 
@@ -39,13 +41,13 @@ def node_give_up(call: Call, *, force: bool) -> int:
         )
     why = f"its node {node.name} was given up"
     for row in left:
-        Deployment.objects.filter(pk=row.deployment_id, stop_wanted=False).update(
-            fail_wanted=True, reason=why
-        )
-        stop_ask(row.deployment, f"shutdown because {why}", actor=call.invoker.did)
-        Allocation.objects.filter(pk=row.pk).update(stop_wanted=True)
-        row.stop_wanted = True
-        allocation_ended(row, Ending("gone", why))
+        with transaction.atomic():
+            fail_ask(row.deployment, why)
+            record(row.deployment, "shutdown", f"shutdown because {why}", actor=call.invoker.did)
+            wake(ADVANCE, row.deployment_id, queue="orchestrator")
+            row.desired = states.Desired.RETIRE
+            Allocation.objects.filter(pk=row.pk).update(desired=row.desired)
+            allocation_ended(row, Ending("gone", why))
     with transaction.atomic():
         leave(node, call.now)
         Onboarding.objects.filter(node=node).delete()

@@ -25,7 +25,7 @@ CORNER = 7
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class Member:
     """An allocation in the box of its ensemble node: its name and state."""
 
     name: str
@@ -39,7 +39,7 @@ class Vertex:
     name: str
     place: str
     state: str
-    parts: tuple[Part, ...] = ()
+    parts: tuple[Member, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +109,7 @@ class Box:
     vertex: Vertex
     x: int
     y: int
-    parts: tuple[tuple[int, Part], ...]
+    parts: tuple[tuple[int, Member], ...]
     more: int
     more_y: int
 

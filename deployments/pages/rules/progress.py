@@ -10,7 +10,7 @@ from typing import Protocol
 from deployments.rules import states
 
 STEPS = ("Preparing", "Bids", "Committing", "Provisioning", "Running")
-_REACHED = {
+_REACHED: dict[str, int] = {
     states.PREPARING: 0,
     states.COMMITTING: 2,
     states.PROVISIONING: 3,
@@ -103,7 +103,7 @@ class Line:
     colour: str
 
 
-_COLOURS = {states.FAILED: "red", states.RUNNING: "green", states.COMPLETED: "green"}
+_COLOURS: dict[str, str] = {states.FAILED: "red", states.RUNNING: "green", states.COMPLETED: "green"}
 
 
 def timeline(created: datetime, events: Sequence[Happened]) -> list[Line]:

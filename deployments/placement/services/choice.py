@@ -35,8 +35,10 @@ from deployments.matching import (
     place,
 )
 from deployments.matching import explain as explained
-from deployments.models import Bid, BidRequest, Deployment, Share
+from deployments.models import Bid, BidRequest, Part
 from deployments.rules.reasons import Line, line
+from deployments.rules.states import Desired
+from deployments.version.selectors import ensemble_in
 from node.capability.rules.comparator import Compared, Job, compare
 from node.capability.rules.location import COORDINATES_KM, Coordinates
 from node.capability.rules.money import Money, money_or_none
@@ -46,7 +48,7 @@ from node.machine.rules.resources import Resources
 from node.models import Node, Peer
 
 Verdict = Bid.Verdict
-# The number of a site's last shares that count for how often it keeps its bids.
+# The number of a site's last parts that count for how often it keeps its bids.
 PROMISES = 50
 # After so many kept bids, a site counts as half known.
 KNOWN_HALF = 5
@@ -145,7 +147,7 @@ def round_suffices(request: BidRequest, now: datetime) -> bool:
     """Return whether the bids so far suffice for a placement; False if edges have to be measured first."""
     if request.deployment is None:
         return False
-    ensemble = Ensemble.from_document(request.deployment.ensemble)
+    ensemble = ensemble_in(request.deployment.version_id)
     if measured_edges(ensemble):
         return False
     return matched(_problem(request, ensemble, offered_in(request, now))[-1]).complete
@@ -174,7 +176,8 @@ def _standing(request: BidRequest, names: Sequence[str]) -> dict[str, Node]:
     """Return the node of each ensemble node that is placed already and not requested in this round."""
     if request.deployment is None:
         return {}
-    rows = request.deployment.allocations.exclude(ensemble_node__in=names).select_related("node__identity")
+    rows = request.deployment.allocations.exclude(ensemble_node__in=names).exclude(desired=Desired.RETIRE)
+    rows = rows.select_related("node__identity")
     return {row.ensemble_node: row.node for row in rows.only("ensemble_node", "node")}
 
 
@@ -329,11 +332,11 @@ def _currency(ensemble: Ensemble, prices: Sequence[Money | None]) -> str:
 
 
 def _kept(sites: Collection[str]) -> dict[str, Promises]:
-    """Return how each site kept its bids in its last shares."""
+    """Return how each site kept its bids in its last parts."""
     if not sites:
         return {}
     newest = Window(RowNumber(), partition_by=F("site"), order_by=F("pk").desc())
-    rows = Share.objects.filter(site__in=list(sites)).annotate(newest=newest).filter(newest__lte=PROMISES)
+    rows = Part.objects.filter(site__in=list(sites)).annotate(newest=newest).filter(newest__lte=PROMISES)
     found: dict[str, list[bool]] = {did: [] for did in sites}
     for did, problem in rows.values_list("site", "problem"):
         found[did].append(not problem)
@@ -386,9 +389,3 @@ def with_names(text: str, names: Mapping[str, str]) -> str:
     for key, name in names.items():
         text = text.replace(key, name)
     return text
-
-
-def won(deployment: Deployment) -> dict[str, Bid]:
-    """Return the winning bid for each ensemble node of the deployment's decided round."""
-    rows = Bid.objects.filter(request__deployment=deployment, request__round=deployment.attempt)
-    return {row.ensemble_node: row for row in rows.filter(verdict=Verdict.WON).select_related("node")}

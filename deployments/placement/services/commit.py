@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import datetime, timedelta
+from types import MappingProxyType
 from typing import Any
 
+from django.db.models import Max
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -14,13 +17,14 @@ from deployments.bids.services.predecessors import claimant_of
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
-from deployments.ensemble.model import COMPLETED, AllocationSpec, Ensemble, NodeSpec
+from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
 from deployments.queue.rules.demand import LASTS
 from deployments.rules import states
 from deployments.rules.runtime import allocation_limits
+from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at
-from node.machine.rules.resources import Resources
+from deployments.version.selectors import ensemble_in
 from node.machine.services.ledger import Granted, LedgerItem, commit
 from node.models import Node
 from node.volume.people import keeper
@@ -31,91 +35,133 @@ def commit_placement(
     ensemble: Ensemble,
     providers: Mapping[str, Node],
     usage: Mapping[str, Any] | None,
-) -> None:
-    """Commit the resources and ports of all allocations, and store the allocations.
+    *,
+    attempts: Mapping[str, int] = MappingProxyType({}),
+) -> list[Allocation]:
+    """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
-    `providers` has the node of this site for each ensemble node that is placed here. Raise Refusal with every reason if
-    one commit fails.
+    `providers` has the node of each ensemble node, and `attempts` how often allocations were started on other sites.
+    Raise Refusal with every reason if one commit fails.
     """
-    granted = promise(deployment, ensemble, providers, usage, until=_until(deployment))
+    keys = _keys(deployment)
+    items: dict[Node, list[LedgerItem]] = {}
+    for node_name, node in providers.items():
+        for name in () if node.site else ensemble.nodes[node_name].allocations:
+            items.setdefault(node, []).append(
+                _item(deployment, ensemble, node_name, name, keys.of(node_name, name))
+            )
+    granted = _commit(deployment, items, usage, _until(deployment))
     depth, limits = levels(ensemble), allocation_limits(ensemble)
     rows = []
     for node_name, node in providers.items():
-        spec = ensemble.nodes[node_name]
-        for name in spec.allocations:
-            grant = granted[allocation_id(deployment.pk, node_name, name)]
-            ports = ports_given(spec, name, grant.ports)
-            item = ensemble.allocations[name]
-            row = allocation_row(deployment, node, spec, item, depth[name], ports, grant.resources)
-            row.attempt = int(deployment.attempts_before.get(name, 0))
-            if name in limits:
+        for name in ensemble.nodes[node_name].allocations:
+            spec, key = ensemble.allocations[name], keys.of(node_name, name)
+            grant = granted.get(key)
+            row = Allocation(
+                id=key,
+                deployment=deployment,
+                version_id=deployment.version_id,
+                round=deployment.attempt,
+                current=name not in keys.attempts,
+                desired=Desired.HOLD,
+                leased=bool(node.site or deployment.site),
+                # Lost attempts may have logs under their numbers, so the new ones continue the count.
+                attempt=max(keys.attempts.get(name, 0), attempts.get(name, 0)),
+                owner_id=deployment.owner_id,
+                node=node,
+                ensemble_node=node_name,
+                name=name,
+                type=spec.type,
+                executor=spec.executor,
+                spec=allocation_document(spec)
+                | {"granted": (grant.resources if grant else needed(spec.resources)).document()},
+                level=depth[name],
+                awaited_to_end=spec.ready_when == COMPLETED,
+                dns_name=spec.dns_name,
+                ports=ports_given(ensemble.nodes[node_name], name, grant.ports) if grant else [],
+            )
+            if grant and name in limits:
                 row.spec[LASTS] = limits[name]
             rows.append(row)
-    Allocation.objects.bulk_create(rows)
+    return Allocation.objects.bulk_create(rows)
 
 
-def commit_again(deployment: Deployment, ensemble: Ensemble, rows: Iterable[Allocation]) -> None:
-    """Commit what ended allocations need, each on the node where it was, and store what they got.
+@dataclass(frozen=True, slots=True)
+class Keys:
+    """Gives keys to the instances of a round. `attempts` has the allocations that had instances before."""
+
+    deployment: Deployment
+    attempts: Mapping[str, int]
+
+    def of(self, node: str, name: str) -> str:
+        """Return the key of a new instance. The first one of an allocation has its id."""
+        key = allocation_id(self.deployment.pk, node, name)
+        return f"{key}~{self.deployment.attempt}" if name in self.attempts else key
+
+
+def _keys(deployment: Deployment) -> Keys:
+    earlier = deployment.instances.order_by().values_list("name").annotate(Max("attempt"))
+    return Keys(deployment, dict(earlier) if deployment.attempt > 1 else {})
+
+
+def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:
+    """Commit what ended instances need, each on the node where it was, and store what they got.
 
     Raise Refusal with every reason if a node has no room for them.
     """
-    by_node: dict[Node, list[Allocation]] = {}
+    granted = _commit_rows(deployment, rows, _until(deployment)) if rows else {}
     for row in rows:
-        by_node.setdefault(row.node, []).append(row)
-    for node in sorted(by_node, key=lambda one: one.pk):
-        granted = commit(
-            node,
-            deployment_id=deployment.pk,
-            owner=deployment.owner,
-            items=[_item(deployment, ensemble, row.ensemble_node, row.name) for row in by_node[node]],
-            expires_at=_until(deployment),
-            predecessors=claimant_of(deployment).predecessors,
-        )
-        for row in by_node[node]:
-            grant = granted[row.pk]
-            row.ports = ports_given(ensemble.nodes[row.ensemble_node], row.name, grant.ports)
-            row.spec = row.spec | {"granted": grant.resources.document()}
-            Allocation.objects.filter(pk=row.pk).update(ports=row.ports, spec=row.spec)
+        grant = granted[row.pk]
+        row.ports = ports_given(ensemble_in(row.version_id).nodes[row.ensemble_node], row.name, grant.ports)
+        row.spec = row.spec | {"granted": grant.resources.document()}
+        Allocation.objects.filter(pk=row.pk).update(ports=row.ports, spec=row.spec)
 
 
-def promise(
+def promise_again(deployment: Deployment, rows: Sequence[Allocation], now: datetime) -> None:
+    """Extend the commits of a job's instances, whose orchestrator has gone on, beyond its deadline."""
+    _commit_rows(
+        deployment, rows, max(now, deployment.deadline_at) + timedelta(seconds=NUMBERS.commit_lifetime_s)
+    )
+
+
+def _commit_rows(deployment: Deployment, rows: Iterable[Allocation], until: datetime) -> dict[str, Granted]:
+    items: dict[Node, list[LedgerItem]] = {}
+    for row in rows:
+        item = _item(deployment, ensemble_in(row.version_id), row.ensemble_node, row.name, row.pk)
+        items.setdefault(row.node, []).append(item)
+    return _commit(deployment, items, None, until)
+
+
+def _commit(
     deployment: Deployment,
-    ensemble: Ensemble,
-    providers: Mapping[str, Node],
+    items: Mapping[Node, Sequence[LedgerItem]],
     usage: Mapping[str, Any] | None,
-    *,
     until: datetime,
 ) -> dict[str, Granted]:
     """Write the ledgers' lines, which expire at `until`; a repeated call renews them."""
     granted: dict[str, Granted] = {}
+    predecessors = claimant_of(deployment).predecessors
     # Lock the nodes in a fixed order, so that two deployments cannot deadlock.
-    for node in sorted({node.pk: node for node in providers.values()}.values(), key=lambda row: row.pk):
-        items = [
-            _item(deployment, ensemble, node_name, name)
-            for node_name, where in providers.items()
-            if where.pk == node.pk
-            for name in ensemble.nodes[node_name].allocations
-        ]
-        own = node.pk == deployment.orchestrator_id
+    for node in sorted(items, key=lambda row: row.pk):
         granted |= commit(
             node,
             deployment_id=deployment.pk,
             owner=deployment.owner,
-            items=items,
+            items=items[node],
             expires_at=until,
-            usage=usage if own else None,
-            predecessors=claimant_of(deployment).predecessors,
+            usage=usage if node.pk == deployment.orchestrator_id else None,
+            predecessors=predecessors,
         )
     return granted
 
 
-def _item(deployment: Deployment, ensemble: Ensemble, node_name: str, name: str) -> LedgerItem:
+def _item(deployment: Deployment, ensemble: Ensemble, node_name: str, name: str, key: str) -> LedgerItem:
     spec = ensemble.nodes[node_name]
     # The same owner, names and port inside lead to the same public port, also in a later deployment.
     same = (keeper(deployment.owner.did, deployment.person), deployment.name, node_name, name)
     drawn = [port for port in spec.ports_by_allocation.get(name, ()) if not port.public]
     return LedgerItem(
-        allocation_id=allocation_id(deployment.pk, node_name, name),
+        allocation_id=key,
         resources=needed(ensemble.allocations[name].resources),
         static_ports=named_ports(spec, name),
         dynamic_ports=len(drawn),
@@ -134,9 +180,9 @@ def _until(deployment: Deployment) -> datetime:
 def deadline_of(deployment: Deployment, now: datetime) -> datetime:
     """Return the time by which allocations committed now must run.
 
-    Redeployed ensemble nodes get as much time as the whole deployment had at first.
+    After its launch, they get as much time as the whole deployment had at first.
     """
-    if deployment.status != states.UPDATING:
+    if deployment.running_at is None and deployment.status != states.UPDATING:
         return deployment.deadline_at
     first = deployment.deadline_at - begun_at(deployment)
     return now + max(first, timedelta(seconds=NUMBERS.deployment_deadline_s))
@@ -152,30 +198,3 @@ def ports_given(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[dict[
         | ({"address": port.address} if port.address else {})
         for port in spec.ports_by_allocation.get(name, ())
     ]
-
-
-def allocation_row(
-    deployment: Deployment,
-    node: Node,
-    node_spec: NodeSpec,
-    spec: AllocationSpec,
-    level: int,
-    ports: list[dict[str, Any]],
-    granted: Resources,
-) -> Allocation:
-    """Return the row of an allocation on a node of this or another site, not yet stored."""
-    return Allocation(
-        id=allocation_id(deployment.pk, node_spec.name, spec.name),
-        deployment=deployment,
-        owner=deployment.owner,
-        node=node,
-        ensemble_node=node_spec.name,
-        name=spec.name,
-        type=spec.type,
-        executor=spec.executor,
-        spec=allocation_document(spec) | {"granted": granted.document()},
-        level=level,
-        awaited_to_end=spec.ready_when == COMPLETED,
-        dns_name=spec.dns_name,
-        ports=ports,
-    )

@@ -48,11 +48,11 @@ def _ends(nodes: Sequence[UUID], now: datetime) -> Iterator[tuple[str, datetime 
     """Yield for each allocation on the nodes when it has ended, None if nobody knows."""
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
     of_whole = f"deployment__demand__{LASTS}"
-    for name, attempt, created_at, started_at, own_s, stops, running_at, whole_s in rows.values_list(
+    for name, attempt, created_at, started_at, own_s, desired, running_at, whole_s in rows.values_list(
         "pk", "attempt", "created_at", "started_at", f"spec__{LASTS}",
-        "deployment__stop_wanted", "deployment__running_at", of_whole,
+        "deployment__desired", "deployment__running_at", of_whole,
     ):  # fmt: skip
-        if stops:
+        if desired == states.Desired.STOP:
             yield name, now
             continue
         # The limit of a task that is tried again counts from its first attempt.

@@ -126,7 +126,7 @@ def capacity() -> Held:
 def held_now(whole: Held) -> dict[Key, dict[int, float]]:
     """Return the part of the site that each person of each group holds now."""
     held: dict[Key, dict[int, float]] = {}
-    rows = Deployment.objects.filter(status__in=HOLDING, stop_wanted=False).order_by()
+    rows = Deployment.objects.filter(status__in=HOLDING, desired=states.Desired.RUN).order_by()
     # Most demands repeat, so the database counts them.
     for team, owner, text, count in rows.values_list("team_id", "owner_id", DEMAND).annotate(
         count=Count("*")

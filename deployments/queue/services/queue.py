@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Any
 
 from django.db.models import OuterRef, QuerySet, Subquery
 from django.utils import timezone
@@ -24,7 +24,7 @@ from deployments.queue.rules.fairness import ARRIVAL
 from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
-from deployments.rules.reasons import Line, line, may_pass, shortage
+from deployments.rules.reasons import Line, line, may_pass, queued_for
 from deployments.selectors import in_queue
 from deployments.services.timeline import announce, record
 from deployments.volume.places import request_of
@@ -34,8 +34,6 @@ from node.models import Node, Peer
 from node.pages.live import changed
 from node.pages.rules.formats import span
 
-# So begins the reason of a deployment in the queue.
-QUEUED: Final = "queued: "
 PLACES = Supply(
     "places in the queue",
     "queue_max",
@@ -153,7 +151,9 @@ def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | Non
     newest = (
         BidRequest.objects.filter(deployment=OuterRef("pk")).order_by("-created_at").values("created_at")[:1]
     )
-    rows = Deployment.objects.filter(status=states.PREPARING, stop_wanted=False, queued_at__isnull=False)
+    rows = Deployment.objects.filter(
+        status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False
+    )
     found = rows.annotate(asked_at=Subquery(newest)).order_by("created_at", "pk")
     return found.values_list("pk", "queued_at", "asked_at")[: NUMBERS.queue_scan_max]
 
@@ -176,7 +176,7 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
 
     `most_s` limits the time in the queue for a deployment that did not ask to wait.
     """
-    reason = _waits_for(reasons)
+    reason = queued_for(reasons)
     first = deployment.queued_at is None
     if not first and reason == deployment.reason:
         return
@@ -190,10 +190,6 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
     if first:
         record(deployment, "queue", reason, status="queued")
     announce(deployment)
-
-
-def _waits_for(reasons: list[Line]) -> str:
-    return f"{QUEUED}{shortage(reasons)}"
 
 
 def right_lost(deployment: Deployment) -> str:
@@ -262,7 +258,7 @@ def _tell(node: Node, turns: Turns) -> None:
             continue
         gaps = kept_gaps(turn.lacks, turn.missing, turns.whom(turn.behind, row.owner, row.team_id), BEHIND)
         lines = [line(reason, subject=reason.path, peer=turns.nodes[row.pk].name) for reason in gaps]
-        text = _waits_for(lines)
+        text = queued_for(lines)
         # Other reasons of a node still count.
         lines += [reason for reason in row.reasons if not reason["check"].startswith(SHORTAGES)]
         if row.reason != text:

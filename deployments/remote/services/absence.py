@@ -16,9 +16,9 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Share
+from deployments.models import Part
 from deployments.remote.services.grants import ensemble_path
-from deployments.remote.services.leases import lease_s
+from deployments.remote.services.leases import Lease
 from node.models import Peer
 from node.peers.selectors.names import site_name
 from node.peers.services.sending import ask, of_peer
@@ -33,32 +33,32 @@ def leases_extend(seconds: float) -> list[str]:
     """
     settings.DMS_HOME.absent_until.write_text(str(time.time() + seconds))
     with ThreadPoolExecutor(AT_ONCE, "absence") as pool:
-        return sorted({site_name(share.site) for share, heard in pool.map(_told, _leased()) if not heard})
+        return sorted({site_name(part.site) for part, heard in pool.map(_told, _leased()) if not heard})
 
 
-def shares_hold(seconds: float) -> None:
+def parts_hold(seconds: float) -> None:
     """Count no site with such a lease as lost before it ends, as if it had been heard of then. The site is stopped."""
     until = timezone.now() + timedelta(seconds=seconds)
-    for share in _leased():
-        Share.objects.filter(pk=share.pk).update(heard_at=until, next_at=timezone.now())
+    for part in _leased():
+        Part.objects.filter(pk=part.pk).update(heard_at=until, next_at=timezone.now())
 
 
-def _leased() -> Iterator[Share]:
-    for share in Share.objects.select_related("deployment").filter(state=Share.State.ALLOCATED):
-        if lease_s(share):
-            yield share
+def _leased() -> Iterator[Part]:
+    for part in Part.objects.filter(state=Part.State.ALLOCATED):
+        if Lease.of(part).leased:
+            yield part
 
 
-def _told(share: Share) -> tuple[Share, bool]:
-    peer = Peer.objects.filter(did=share.site).first()
-    question = {"Epoch": share.epoch, "LeaseSeconds": lease_s(share)}
+def _told(part: Part) -> tuple[Part, bool]:
+    peer = Peer.objects.filter(did=part.site).first()
+    question = {"Epoch": part.epoch, "LeaseSeconds": Lease.of(part).seconds}
     try:
         if peer is None:
-            return share, False
-        path = f"{ensemble_path(share.deployment_id)}/state"
+            return part, False
+        path = f"{ensemble_path(part.deployment_id)}/state"
         ask(of_peer(peer), path, question, timeout_s=NUMBERS.share_ask_timeout_s)
     except Refusal:
-        return share, False
+        return part, False
     finally:
         connections.close_all()
-    return share, True
+    return part, True

@@ -1,236 +1,231 @@
-"""The messages of an orchestrator about a share, from commit to revert, and what follows from the answers.
+"""What follows from the answers to an orchestrator's messages about a part.
 
-A worker claims a share, sends the message that is due and stores the answer; the row tells which message is due next.
-Every message may be sent twice: the provider gives the same answer again.
+A worker claims a part, sends the message that is due (`wanted.message_due`) and stores the answer as facts. Every
+message may be sent twice.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import Any
-from uuid import UUID
+from typing import Any, Final
 
 from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.rules.version import reaches
-from deployments.ensemble.model import Ensemble
-from deployments.ensemble.parts import for_release, part_of
-from deployments.models import Deployment, Share
-from deployments.nodes.services.redeploy import share_abandoned, share_reported
-from deployments.placement.services.commit import deadline_of
+from deployments.allocation.rules.failures import REFUSED
+from deployments.allocation.services.lifecycle import allocations_write_off
+from deployments.models import Allocation, Deployment, Part
 from deployments.remote.messages import JobState
-from deployments.remote.services.grants import ensemble_grant, ensemble_path, ensemble_ungrant
-from deployments.remote.services.leases import asked_next, given_up, lease_asked, lease_s
-from deployments.remote.services.reports import newest, report_take
-from deployments.remote.services.shares import environment_of, ports_told, remote_end
-from deployments.remote.volume.selectors import MISSING, as_stored
+from deployments.remote.rules.parts import state_when_confirmed
+from deployments.remote.services.grants import ensemble_ungrant
+from deployments.remote.services.parts import instances_of
+from deployments.remote.services.received_reports import gone, part_heard, ports_of, report_take, unreconciled
+from deployments.remote.services.wanted import ALLOCATE, COMMIT, PART, Message
+from deployments.remote.volume.selectors import MISSING
 from deployments.rules import states
+from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
-from node.models import Node, Peer
 from node.peers.exclusions import CODE as PEER_ENDED
-from node.volume.people import COMPARE, PEOPLE_SINCE, person_key
+from node.volume.people import COMPARE
 from node.wake import NETWORK, wake
 from node.workers.claims import take
 
-State = Share.State
-COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
 # Codes of refusals that soon pass: the message is sent again.
-PASSING = {
-    "previous_epoch_ending",
-    "rate_limit_exceeded",
-    "mailbox_full",
-    "request_timeout",
-    "volume_mounted",
-    "internal_error",
-}
-# The members that are read of a job's state; a later release may add others.
-SAID = ("EnsembleID", "Epoch", "Sequence", "Status", "Reason", "Allocations")
-SPEAKS = (State.WANTED, State.ALLOCATING, State.ALLOCATED, State.REVERTING)
+PASSING: Final = frozenset(
+    {
+        "previous_epoch_ending",
+        "rate_limit_exceeded",
+        "mailbox_full",
+        "request_timeout",
+        "volume_mounted",
+        "internal_error",
+    }
+)
+# Codes with which a site says that it has no such job.
+UNKNOWN: Final = frozenset({"not_found", "stale_epoch", "not_committed"})
+ENDING: Final = (PartState.REVERTING, PartState.ENDED)
 
 
-@dataclass(frozen=True, slots=True)
-class Message:
-    """A message that is due: the behavior to call on the site, and its request."""
-
-    behavior: str
-    payload: dict[str, Any]
-
-
-def share_claim(pk: int, now: datetime) -> Share | None:
-    """Claim a share for sending messages to its site; return None if another worker has it or nothing is due."""
-    token = take(Share.objects.filter(pk=pk, state__in=SPEAKS), now=now, lease_s=NUMBERS.share_lease_s)
+def part_claim(pk: int, now: datetime) -> Part | None:
+    """Claim a part for sending messages to its site; return None if another worker has it."""
+    token = take(Part.objects.filter(pk=pk), now=now, lease_s=NUMBERS.share_lease_s)
     if not token:
         return None
-    share = Share.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
-    share.claim = token
-    return share
+    part = Part.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
+    part.claim = token
+    return part
 
 
-def share_moved_on(share: Share) -> bool:
-    """Say whether a share has another state by now. A worker that was woken for it may have found it claimed."""
-    return Share.objects.filter(pk=share.pk).exclude(state=share.state).exists()
+def part_moved_on(part: Part) -> bool:
+    """Say whether a part has another generation by now. A worker that was woken for it may have found it claimed."""
+    return Part.objects.filter(pk=part.pk).exclude(generation=part.generation).exists()
 
 
-def message_due(share: Share, now: datetime) -> Message | None:
-    """Return the message to send now, None if there is none."""
-    common: dict[str, Any] = {"EnsembleID": share.deployment_id, "Epoch": share.epoch}
-    if share.state == State.WANTED:
-        return Message(COMMIT, common | _commitment(share, now))
-    if share.state == State.ALLOCATING and not given_up(share, now):
-        values = environment_of(share.deployment)
-        return Message(ALLOCATE, common | {"Environment": values, "LeaseSeconds": lease_s(share)})
-    if share.next_at > now:
-        return None
-    if share.state == State.REVERTING:
-        return Message(REVERT, common)
-    if share.state == State.ALLOCATED:
-        lease = lease_asked(share, now)
-        more = {} if lease is None else {"LeaseSeconds": lease}
-        return Message(f"{ensemble_path(share.deployment_id)}/state", {"Epoch": share.epoch} | more)
-    return None
+@contextmanager
+def _locked(part: Part) -> Iterator[Part]:
+    """Yield the part as it is now, under the lock of its deployment. Raise Interrupted if another worker has it."""
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).get(pk=part.deployment_id)
+        if part.claim:
+            part.renew(NUMBERS.share_lease_s)
+        yield deployment.parts.get(pk=part.pk)
 
 
-def _commitment(share: Share, now: datetime) -> dict[str, Any]:
-    deployment = share.deployment
-    ensemble = Ensemble.from_document(deployment.ensemble)
-    known = Node.known.in_bulk(list(share.nodes.values()))
-    nodes = {name: known[UUID(key)] for name, key in share.nodes.items()}
-    version = Peer.objects.filter(did=share.site).values_list("version", flat=True).first() or ""
-    named = {item for name in share.nodes for item in ensemble.nodes[name].allocations}
-    part, expected = as_stored(deployment, part_of(ensemble, share.nodes), nodes)
-    later = {"Person": person_key(deployment.owner.did, share.site), "Volumes": expected}
-    return (later if reaches(version, PEOPLE_SINCE) else {}) | {
-        "Nonce": share.epoch,
-        "Name": deployment.name,
-        "Deadline": deadline_of(deployment, now).isoformat(),
-        "Nodes": {name: node.peer_id for name, node in nodes.items()},
-        "Ensemble": for_release(part, version).document(),
-        "Attempts": {name: count for name, count in deployment.attempts_before.items() if name in named},
-    }
-
-
-def share_answered(share: Share, message: Message, answer: Any, now: datetime) -> None:
+def part_answered(claimed: Part, message: Message, answer: Any, now: datetime) -> None:
     """Store the site's answer; the caller then advances the deployment. Raise Refusal if the answer is invalid."""
-    said = _understood(share, message, answer)
-    row = Share.objects.filter(pk=share.pk, state=share.state)
-    heard = {"heard_at": now, "tries": 0, "trouble": ""}
-    with transaction.atomic():
-        _lock(share)
+    with _locked(claimed) as part:
+        if message.instance is not None:
+            _instance_told(part, message.instance, accepted=True)
+            part_heard(part, now)
+            return
         if message.behavior == COMMIT:
-            values = {"ports": said["Ports"], "host": str(said.get("Host") or share.host)[:255]}
-            row.update(state=State.COMMITTED, **values, **heard)
-        elif message.behavior == REVERT:
-            report_take(share, said, now)
-            if said.get("Status") in states.TERMINAL:
-                _ended(share, now)
-            else:
-                row.update(next_at=now + timedelta(seconds=1), **heard)
-        else:
-            share_reported(share, said, now)
-            row.update(state=State.ALLOCATED, next_at=asked_next(share, now), **heard)
-            ensemble_grant(share.site, share.deployment_id)
+            _committed(message, answer)
+            _reached(part, claimed, message)
+            part_heard(part, now)
+            return
+        report = _report(answer)
+        if message.behavior == PART and report.generation is None:
+            raise Refusal("bad_answer", "its answer cannot be used: it names no Generation", status=502)
+        if part.whole:
+            _reached(part, claimed, message)
+        report_take(part, report, now)
+        if (
+            part.state in ENDING
+            and message.generation == part.generation
+            and report.status in states.TERMINAL
+        ):
+            _ended(part, now)
+        elif part.state == PartState.REVERTING or part.behind:
+            pause_s = 0 if part.generation != claimed.generation else 1
+            Part.objects.filter(pk=part.pk).update(next_at=now + timedelta(seconds=pause_s))
 
 
-def _understood(share: Share, message: Message, answer: Any) -> Mapping[str, Any]:
-    """Return a site's answer after checking it; raise Refusal `bad_answer` if it cannot be used."""
+def _report(answer: Any) -> JobState:
     try:
-        if message.behavior == COMMIT:
-            nodes = Ensemble.from_document(share.deployment.ensemble).nodes
-            for spec in (nodes[name] for name in share.nodes):
-                for name in spec.allocations:
-                    ports_told(answer["Ports"], spec, name)
-        else:
-            JobState.model_validate({name: answer[name] for name in SAID if name in answer})
-    except (LookupError, TypeError, ValueError, AttributeError) as fault:
-        why = f"its answer cannot be used: {type(fault).__name__}: {fault}"
-        raise Refusal("bad_answer", why[:500], status=502) from None
-    found: Mapping[str, Any] = answer
-    return found
+        # A later release may add members.
+        known = {field.alias for field in JobState.model_fields.values()}
+        return JobState.model_validate({name: answer[name] for name in known if name in answer})
+    except (LookupError, TypeError, ValueError) as fault:
+        raise _unusable(fault) from None
 
 
-def _lock(share: Share) -> None:
-    """Lock the deployment's row before those of its allocations, in the same order as everywhere.
-
-    Raise Interrupted if another worker speaks with the site by now.
-    """
-    row = Deployment.objects.select_for_update(no_key=True).filter(pk=share.deployment_id)
-    row.values_list("pk", flat=True).first()
-    if share.claim:
-        share.renew(NUMBERS.share_lease_s)
-
-
-def _ended(share: Share, now: datetime) -> None:
-    Share.objects.filter(pk=share.pk).update(
-        state=State.ENDED, heard_at=now, tries=0, trouble="", lease_until=None
+def _unusable(fault: Exception) -> Refusal:
+    return Refusal(
+        "bad_answer", f"its answer cannot be used: {type(fault).__name__}: {fault}"[:500], status=502
     )
-    if newest(share):
-        remote_end(share.deployment, share.site, "stopped")
-        ends_known(share.deployment.allocations.filter(node__site=share.site))
-        settle(share.deployment_id)
-    _ungrant_if_last(share)
 
 
-def _ungrant_if_last(share: Share) -> None:
-    """Revoke the site's right to the ensemble unless it has another share of it."""
-    others = Share.objects.filter(deployment=share.deployment, site=share.site)
-    if not others.exclude(state__in=(State.ENDED, State.REFUSED)).exists():
-        ensemble_ungrant(share.site, share.deployment_id)
+def _committed(message: Message, answer: Any) -> None:
+    """Store the ports that a site of an earlier release has given."""
+    for row in Allocation.objects.filter(pk__in=message.commits).defer("spec"):
+        try:
+            given: list[Mapping[str, Any]] = list(answer["Ports"].get(row.name, ()))
+            ports = ports_of(row, [int(port["public"]) for port in given])
+            host = str((given and given[0].get("host")) or answer.get("Host") or row.host)[:255]
+        except (LookupError, TypeError, ValueError, AttributeError) as fault:
+            raise _unusable(fault) from None
+        Allocation.objects.filter(pk=row.pk).update(ports=ports, host=host)
 
 
-def share_refused(share: Share, message: Message, refusal: Refusal, now: datetime) -> None:
-    """Store that the site refused a message.
+def _reached(part: Part, claimed: Part, message: Message) -> None:
+    """Note the generation that a site of an earlier release has reached with its answer."""
+    if message.generation is not None:
+        part.observed_generation = message.generation
+        if part.state == claimed.state:
+            part.state = state_when_confirmed(PartState(part.state))
+        part.save(update_fields=["observed_generation", "state"])
+        unreconciled(part.deployment)
 
-    A refused commit or start ends the share. If the site does not know the job that it should end, the job has ended.
-    """
-    passing = refusal.code in PASSING and share.tries < NUMBERS.share_commit_tries_max * 5
-    if passing:
-        share_unreached(share, message, refusal.detail, now, passing=True)
+
+def _instance_told(part: Part, row: Allocation, *, accepted: bool, why: str = "") -> None:
+    """Note that a site of an earlier release has answered to the wish for one instance. Its reports tell the rest."""
+    unchanged = Allocation.objects.filter(pk=row.pk, generation=row.generation)
+    resumes = row.desired == Desired.RUN and row.status == Allocation.Status.PENDING and not row.execution_id
+    if resumes and accepted:
+        # The next attempt has the next number there, too, so an older report cannot end it.
+        unchanged.filter(attempt=row.attempt).update(attempt=row.attempt + 1)
+    elif resumes:
+        unchanged.update(status=Allocation.Status.FAILED, reason=REFUSED, detail=why)
+        unreconciled(part.deployment)
+    unchanged.update(generation=part.observed_generation, desired_attempt=0)
+
+
+def _ended(part: Part, now: datetime) -> None:
+    Part.objects.filter(pk=part.pk).update(
+        state=PartState.ENDED,
+        observed_generation=part.generation,
+        heard_at=now,
+        lost_at=None,
+        tries=0,
+        trouble="",
+    )
+    allocations_write_off(instances_of(part), "stopped", "stopped", now)
+    ends_known(instances_of(part))
+    settle(part.deployment_id)
+    ensemble_ungrant(part.site, part.deployment_id)
+    unreconciled(part.deployment)
+
+
+def part_refused(claimed: Part, message: Message, refusal: Refusal, now: datetime) -> None:
+    """Store that the site refused a message. If it does not know the job that it should end, the job has ended."""
+    if refusal.code in PASSING and claimed.tries < NUMBERS.share_commit_tries_max * 5:
+        part_unreached(claimed, message, refusal.detail, now, passing=True)
         return
-    with transaction.atomic():
-        _lock(share)
-        if message.behavior == REVERT:
-            if refusal.code in {"not_found", "stale_epoch", "not_committed"}:
-                _ended(share, now)
-            else:
-                _later(share, refusal.detail, now, NUMBERS.share_backoff_max_s)
-        elif share.state == State.ALLOCATED:
-            gone = refusal.code in {"not_found", "stale_epoch", "not_committed", PEER_ENDED}
-            _later(share, refusal.detail, now, NUMBERS.share_poll_s, lost=gone)
-            if refusal.code == PEER_ENDED:
-                share_abandoned(share, refusal.detail)
+    with _locked(claimed) as part:
+        if part.generation != claimed.generation:
+            return  # the next message says something else
+        if part.state in ENDING and refusal.code in {*UNKNOWN, "id_taken"}:
+            _ended(part, now)
+        elif message.commits or message.behavior == ALLOCATE:
+            _not_kept(part, message, refusal.problem(), now)
+        elif message.behavior == PART and refusal.code == "not_found":
+            gone(instances_of(part), now)
+            unreconciled(part.deployment)
+            _later(part, refusal.detail, now, NUMBERS.share_poll_s)
+        elif message.instance is not None and refusal.status < 500:
+            _instance_told(part, message.instance, accepted=False, why=refusal.detail)
         else:
-            Share.objects.filter(pk=share.pk, state=share.state).update(
-                state=State.REFUSED, problem=refusal.problem(), heard_at=now, lease_until=None
+            if refusal.code in {*UNKNOWN, PEER_ENDED}:
+                parted = {"parted": refusal.detail[:1000]} if refusal.code == PEER_ENDED else {}
+                Part.objects.filter(pk=part.pk).update(
+                    problem={"detail": refusal.detail[:1000], "lost": True} | parted
+                )
+            _later(
+                part,
+                refusal.detail,
+                now,
+                NUMBERS.share_backoff_max_s if part.state in ENDING else NUMBERS.share_poll_s,
             )
-            _ungrant_if_last(share)
-            if refusal.code == MISSING:
-                wake(COMPARE, share.site, queue=NETWORK)
+    if refusal.code == MISSING:
+        wake(COMPARE, claimed.site, queue=NETWORK)
 
 
-def share_unreached(
-    share: Share, message: Message, why: str, now: datetime, *, passing: bool = False
+def _not_kept(part: Part, message: Message, problem: dict[str, Any], now: datetime) -> None:
+    """Note that a site has not kept its bid. Instances that only hold room cannot run, so they have failed."""
+    held = Allocation.objects.filter(pk__in=message.commits, desired=Desired.HOLD)
+    nodes = ", ".join(held.order_by("ensemble_node").values_list("ensemble_node", flat=True).distinct())
+    allocations_write_off(held, REFUSED, str(problem.get("detail", "")), now)
+    state = PartState.REFUSED if message.behavior == ALLOCATE else part.state
+    Part.objects.filter(pk=part.pk).update(state=state, problem=problem | {"nodes": nodes}, refused_at=now)
+    unreconciled(part.deployment)
+
+
+def part_unreached(
+    claimed: Part, message: Message, why: str, now: datetime, *, passing: bool = False
 ) -> None:
     """Store that the site could not be reached: give a commit up after a few tries, and send other messages again."""
-    if message.behavior == COMMIT and not passing and share.tries + 1 >= NUMBERS.share_commit_tries_max:
-        share.held().filter(state=share.state).update(
-            state=State.REFUSED,
-            problem={"detail": f"not reached: {why}"[:1000]},
-            trouble=why[:500],
-            lease_until=None,
-        )
-        return
-    pause_s = min(NUMBERS.share_backoff_s * 2 ** min(share.tries, 20), NUMBERS.share_backoff_max_s)
-    if share.state == State.REVERTING and share.tries < 8:
-        pause_s = min(pause_s, 2.0)
-    _later(share, why, now, pause_s)
+    with _locked(claimed) as part:
+        if message.commits and not passing and part.tries + 1 >= NUMBERS.share_commit_tries_max:
+            _not_kept(part, message, {"detail": f"not reached: {why}"[:1000]}, now)
+        pause_s = min(NUMBERS.share_backoff_s * 2 ** min(part.tries, 20), NUMBERS.share_backoff_max_s)
+        if part.state == PartState.REVERTING and part.tries < 8:
+            pause_s = min(pause_s, 2.0)
+        _later(part, why, now, pause_s if part.generation == claimed.generation else 0)
 
 
-def _later(share: Share, why: str, now: datetime, pause_s: float, *, lost: bool = False) -> None:
-    values: dict[str, Any] = {"tries": share.tries + 1, "trouble": why[:500]}
-    if lost:
-        values["problem"] = {"detail": why[:1000], "lost": True}
-    share.held().filter(state=share.state).update(next_at=now + timedelta(seconds=pause_s), **values)
+def _later(part: Part, why: str, now: datetime, pause_s: float) -> None:
+    next_at = now + timedelta(seconds=pause_s)
+    Part.objects.filter(pk=part.pk).update(next_at=next_at, tries=part.tries + 1, trouble=why[:500])

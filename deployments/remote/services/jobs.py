@@ -1,126 +1,84 @@
-"""The provider's jobs: commit, start and end them as the orchestrator asks.
+"""The provider's jobs: whether this site keeps a bid, whose job it is, and its lease.
 
-A bid binds only for what it was made for: a commit must ask for exactly the same. Each message names the orchestrator's
-bidding round (`epoch`), and messages of an older round have no effect.
+A bid binds only for what it was made for: a commit must ask for exactly the same.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db import transaction
+from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.bids.rules.request import Requested, runtime_of
+from capabilities.selectors import site_context
+from deployments.bids.rules.request import Requested
 from deployments.bids.services.bid_terms import hosts_of
-from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_unlock
 from deployments.bids.services.received_requests import RECEIVED
-from deployments.ensemble import parse_document
-from deployments.ensemble.document import allocation_document
 from deployments.ensemble.model import Ensemble
-from deployments.ensemble.parts import part_of, with_environment
-from deployments.models import Allocation, AllocationAttempt, Bid, BidRequest, Deployment, Job
-from deployments.placement.services.commit import commit_placement, promise
-from deployments.quota.services import enforce
-from deployments.remote.services.ended_jobs import job_end
-from deployments.remote.volume.selectors import demand_stored
+from deployments.ensemble.parts import part_of
+from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
+from deployments.queue.services.turns import SHORTAGES
 from deployments.rules import states
-from deployments.services.stop import ADVANCE
+from deployments.rules.reasons import sentence
+from deployments.rules.versions import narrowed
+from deployments.services.stop import stop_ask
 from deployments.services.submit import refuse_forbidden
-from deployments.services.timeline import announce, move, record
+from deployments.version.selectors import ensemble_in
 from node.models import Node
 from node.pages.live import changed
-from node.wake import wake
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Commitment:
-    """A request to commit: the part of the ensemble, and the bids that the orchestrator has chosen."""
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """The bids that an orchestrator has chosen in a round: the peer id for each ensemble node."""
 
     ensemble_id: str
-    epoch: int
     nonce: int
-    ensemble: Mapping[str, Any]
     peers: Mapping[str, str]
-    name: str = ""
-    deadline_at: datetime | None = None
-    attempts: Mapping[str, int] = field(default_factory=dict)
-    person: str = ""
-    volumes: Mapping[str, list[str]] = field(default_factory=dict)
 
 
-def job_commit(invoker: Identity, asked: Commitment, now: datetime) -> dict[str, Any]:
-    """Commit what was bid and store the job; a repeated request gets the same answer.
+def bids_take(
+    invoker: Identity, asked: Asked, ensemble: Ensemble, now: datetime
+) -> tuple[dict[str, Node], BidRequest]:
+    """Return this site's node for each ensemble node, and the request that they have bid for.
 
-    Raise Refusal `no_bid`, `bid_expired`, `not_as_bid`, `stale_epoch`, `previous_epoch_ending`, or one for confinement,
-    the quota, a missing volume or missing resources.
+    Raise Refusal `no_bid`, `bid_expired`, `not_as_bid` or `confinement`.
     """
-    ensemble = parse_document(asked.ensemble).required()
-    with transaction.atomic():
-        known = Deployment.objects.select_for_update(no_key=True).filter(pk=asked.ensemble_id).first()
-        if known is not None and (answer := _known(known, invoker, asked)) is not None:
-            return answer
-        providers = _bid_for(invoker, asked, ensemble, now)
-        for node in {node.pk: node for node in providers.values()}.values():
-            # Each node checks only its own part, against what its owner allows.
-            refuse_forbidden(
-                part_of(ensemble, [name for name, has in providers.items() if has == node]), node, invoker
-            )
-        demand_stored(invoker, asked.volumes)
-        bid_unlock(invoker, asked.ensemble_id)
-        demand = replace(demand_of(ensemble), lasts_s=_announced_s(invoker, asked))
-        enforce(invoker, demand, without=asked.ensemble_id)
-        attempts = _attempts_of(asked)
-        if known is not None:
-            known.delete()
-        first = next(iter(providers.values()))
-        deployment = Deployment.objects.create(
-            id=asked.ensemble_id,
-            owner=invoker,
-            orchestrator=first,
-            site=invoker.did,
-            person=asked.person,
-            name=(asked.name or ", ".join(ensemble.allocations))[:60],
-            ensemble=ensemble.document(),
-            metadata=dict(ensemble.metadata),
-            only_tasks=ensemble.only_tasks,
-            demand=demand.document(),
-            status=states.COMMITTING,
-            attempt=asked.epoch,
-            attempts_before=attempts,
-            deadline_at=asked.deadline_at or now + timedelta(seconds=NUMBERS.deployment_deadline_s),
+    request = BidRequest.objects.filter(
+        site=invoker.did, ensemble_id=asked.ensemble_id, round=asked.nonce
+    ).first()
+    providers = _bid_for(request, asked, ensemble, now)
+    assert request is not None  # there are bids
+    for node in set(providers.values()):
+        # Each node checks only its own part, against what its owner allows.
+        refuse_forbidden(
+            part_of(ensemble, [name for name, has in providers.items() if has == node]), node, invoker
         )
-        until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
-        Job.objects.create(
-            deployment=deployment,
-            site=invoker.did,
-            epoch=asked.epoch,
-            committed_until=until,
-            confirmed_at=now,
-            next_at=now + timedelta(seconds=NUMBERS.job_report_s),
-        )
-        commit_placement(deployment, ensemble, providers, None)
-        _bids_taken(invoker, asked, providers)
-        record(deployment, "commit", f"committed for {invoker}", actor=invoker.did)
-        announce(deployment, {node.pk for node in providers.values()})
-    return committed(deployment)
+    bid_unlock(invoker, asked.ensemble_id)
+    _bids_taken(request, providers)
+    return providers, request
 
 
-def _announced_s(invoker: Identity, asked: Commitment) -> float | None:
-    """Return the running time that the bid request announced. The part of the ensemble does not say it."""
-    rows = BidRequest.objects.filter(site=invoker.did, ensemble_id=asked.ensemble_id, round=asked.nonce)
-    return runtime_of(rows.values_list("request", flat=True)[0])
+def refuse_declined(invoker: Identity, rows: Iterable[Allocation]) -> None:
+    """Raise Refusal if the node of an ended instance would not bid for it now. The ledger checks its room."""
+    for row in rows:
+        ensemble = narrowed(ensemble_in(row.version_id), [row.name], {})
+        requested = Requested.of(ensemble, [row.ensemble_node])
+        lines = offers(row.node, requested, None, owner=invoker)[row.ensemble_node]
+        if lines := [one for one in lines if not one["check"].startswith(SHORTAGES)]:
+            raise Refusal("declined", sentence(lines[0]), status=409)
 
 
 def committed(deployment: Deployment) -> dict[str, Any]:
     """Return the answer to a commit: the ports of each allocation, each with its host, and one `host` for all."""
-    rows = list(deployment.allocations.select_related("node").defer("spec"))
+    rows = list(deployment.instances.filter(round=deployment.attempt).select_related("node").defer("spec"))
     hosts = hosts_of({row.node for row in rows})
     ports = {row.name: [port | {"host": hosts[row.node_id]} for port in row.ports] for row in rows}
     until = Job.objects.values_list("committed_until", flat=True).get(pk=deployment.pk)
@@ -128,34 +86,8 @@ def committed(deployment: Deployment) -> dict[str, Any]:
     return {"ports": ports, "host": host, "until": until.isoformat() if until else ""}
 
 
-def _known(known: Deployment, invoker: Identity, asked: Commitment) -> dict[str, Any] | None:
-    """Return the answer for an ensemble that this site already has; None if its older round has ended."""
-    job = Job.objects.filter(pk=known.pk).first()
-    if job is None or job.site != invoker.did:
-        raise Refusal(
-            "id_taken",
-            f"ensemble {known.pk[:8]} exists here, but does not belong to {invoker}",
-            status=409,
-            hint="an ensemble's id is made of its orchestrator's peer id and a UUID",
-        )
-    if job.epoch > asked.epoch:
-        raise _stale(asked.epoch, job.epoch)
-    if job.epoch == asked.epoch and known.status not in states.TERMINAL and not known.stop_wanted:
-        return committed(known)
-    if known.status not in states.TERMINAL:
-        job_end(known, f"round {asked.epoch} of its orchestrator replaces it")
-        raise Refusal(
-            "previous_epoch_ending",
-            f"the job of round {job.epoch} is being stopped",
-            status=409,
-            hint="ask again in a moment",
-        )
-    if job.epoch == asked.epoch:
-        raise _stale(asked.epoch, job.epoch)
-    return None
-
-
-def _stale(asked: int, epoch: int) -> Refusal:
+def stale(asked: int, epoch: int) -> Refusal:
+    """Return the refusal of a message for a job that a later one has replaced."""
     return Refusal(
         "stale_epoch",
         f"round {asked} is over: this site has round {epoch}",
@@ -164,27 +96,17 @@ def _stale(asked: int, epoch: int) -> Refusal:
     )
 
 
-def _attempts_of(asked: Commitment) -> dict[str, int]:
-    """Return the number of earlier attempts of each allocation on any node; new attempts continue the count."""
-    rows = AllocationAttempt.objects.filter(allocation__deployment_id=asked.ensemble_id)
-    found = dict(asked.attempts)
-    for name, number in rows.values_list("allocation__name", "number"):
-        found[name] = max(number, found.get(name, 0))
-    return found
+def not_found(ensemble_id: str) -> Refusal:
+    """Return the refusal of a message for a job that this site does not have."""
+    detail = f"no job of ensemble {ensemble_id[:64]} here"
+    return Refusal("not_found", detail, status=404, hint="commit it first: /dms/deployment/commit")
 
 
-def _bid_for(invoker: Identity, asked: Commitment, ensemble: Ensemble, now: datetime) -> dict[str, Node]:
+def _bid_for(request: BidRequest | None, asked: Asked, ensemble: Ensemble, now: datetime) -> dict[str, Node]:
     """Return this site's node for each ensemble node; raise Refusal unless it has a valid bid for exactly that."""
-    request = BidRequest.objects.filter(
-        site=invoker.did, ensemble_id=asked.ensemble_id, round=asked.nonce
-    ).first()
     bids = list(request.bids.select_related("node__identity")) if request else []
     answered = {item["V1"]["NodeID"]: item["V1"] for item in (request.request["Request"] if request else ())}
-    requested = {node.name: node.document() for node in Requested.of(ensemble).nodes}
-    if set(requested) != set(asked.peers):
-        raise Refusal(
-            "invalid_request", "Nodes does not have the same names as the ensemble's nodes", status=400
-        )
+    requested = {node.name: node.document() for node in Requested.of(ensemble, list(asked.peers)).nodes}
     found = {}
     for name, peer_id in asked.peers.items():
         bid = next((row for row in bids if row.ensemble_node == name and row.node.peer_id == peer_id), None)
@@ -225,15 +147,9 @@ def _bid_for(invoker: Identity, asked: Commitment, ensemble: Ensemble, now: date
     return found
 
 
-def _bids_taken(invoker: Identity, asked: Commitment, providers: Mapping[str, Node]) -> None:
+def _bids_taken(request: BidRequest, providers: Mapping[str, Node]) -> None:
     """Store which of this site's bids in the round won and which lost."""
-    rows = Bid.objects.filter(
-        request__site=invoker.did,
-        request__ensemble_id=asked.ensemble_id,
-        request__round=asked.nonce,
-        verdict=Bid.Verdict.OFFERED,
-    )
-    for row in rows:
+    for row in request.bids.filter(verdict=Bid.Verdict.OFFERED):
         taken = row.ensemble_node in providers and providers[row.ensemble_node].pk == row.node_id
         Bid.objects.filter(pk=row.pk).update(verdict=Bid.Verdict.WON if taken else Bid.Verdict.LOST)
     changed(RECEIVED)
@@ -241,47 +157,6 @@ def _bids_taken(invoker: Identity, asked: Commitment, providers: Mapping[str, No
 
 # The members of a bid request that a commit must repeat exactly; pins and locations only mattered for the choice.
 _BINDING = ("Executors", "Resources", "PublicPorts", "GeneralRequirements", "Parts")
-
-
-def job_allocate(
-    invoker: Identity,
-    ensemble_id: str,
-    epoch: int,
-    environment: Mapping[str, str],
-    lease_s: float,
-    now: datetime,
-) -> Deployment:
-    """Start a committed job; a repeated request has no effect."""
-    with transaction.atomic():
-        deployment, job = job_of(invoker, ensemble_id, epoch, lock=True)
-        if deployment.status != states.COMMITTING and not _ended_unbegun(deployment):
-            return deployment
-        late = job.committed_until is not None and job.committed_until < now
-        if deployment.status != states.COMMITTING or deployment.stop_wanted or late:
-            raise Refusal(
-                "commit_expired",
-                f"the commit for ensemble {ensemble_id[:8]} has expired",
-                status=409,
-                hint="ask for bids again",
-            )
-        ensemble = Ensemble.from_document(deployment.ensemble)
-        rows = list(deployment.allocations.select_related("node"))
-        providers = {row.ensemble_node: row.node for row in rows}
-        last = max(now, deployment.deadline_at) + timedelta(seconds=NUMBERS.commit_lifetime_s)
-        promise(deployment, ensemble, providers, None, until=last)
-        for row in rows if environment else ():
-            spec = allocation_document(with_environment(ensemble.allocations[row.name], environment))
-            Allocation.objects.filter(pk=row.pk).update(spec=row.spec | spec)
-        Job.objects.filter(pk=job.pk).update(lease_s=lease_s, confirmed_at=now)
-        move(deployment, states.PROVISIONING, "provisioning")
-        wake(ADVANCE, deployment.pk, queue="orchestrator")
-    return deployment
-
-
-def _ended_unbegun(deployment: Deployment) -> bool:
-    """Return whether a job ended before any allocation was to start: a request to start it comes too late."""
-    ended = deployment.status in {states.SHUTTING_DOWN, *states.TERMINAL}
-    return ended and not deployment.allocations.filter(start_wanted=True).exists()
 
 
 def job_of(invoker: Identity, ensemble_id: str, epoch: int, *, lock: bool = False) -> tuple[Deployment, Job]:
@@ -294,14 +169,9 @@ def job_of(invoker: Identity, ensemble_id: str, epoch: int, *, lock: bool = Fals
     deployment = rows.filter(pk=ensemble_id).first()
     job = Job.objects.filter(pk=ensemble_id, site=invoker.did).first()
     if deployment is None or job is None:
-        raise Refusal(
-            "not_found",
-            f"no job of ensemble {ensemble_id[:64]} here",
-            status=404,
-            hint="commit it first: /dms/deployment/commit",
-        )
+        raise not_found(ensemble_id)
     if epoch < job.epoch:
-        raise _stale(epoch, job.epoch)
+        raise stale(epoch, job.epoch)
     if epoch > job.epoch:
         raise Refusal("not_committed", f"round {epoch} has not been committed here", status=409)
     return deployment, job
@@ -314,6 +184,50 @@ def job_confirmed(job: Job, now: datetime, lease_s: float | None = None) -> None
     not know of the longer lease. Answers to reports do renew the lease.
     """
     if lease_s is None:
-        Job.objects.filter(pk=job.pk, lease_s=0).update(confirmed_at=now)
+        Job.objects.filter(Q(lease_s=0) | ~Exists(leased_in(job.pk)), pk=job.pk).update(confirmed_at=now)
     else:
         Job.objects.filter(pk=job.pk).update(confirmed_at=now, lease_s=lease_s)
+
+
+def leased_in(job_id: str | OuterRef) -> QuerySet[Allocation]:
+    """Return the instances of a job that end with its lease."""
+    rows = Allocation.objects.filter(deployment=job_id, leased=True).exclude(desired=states.Desired.HOLD)
+    return rows.exclude(status__in=states.ALLOCATION_TERMINAL)
+
+
+def job_end(deployment: Deployment, text: str) -> None:
+    """Begin to end a job; do nothing if it is ending or has ended."""
+    if deployment.status not in states.TERMINAL:
+        stop_ask(deployment, text)
+
+
+def lease_end(job: Job) -> datetime:
+    """Return when the lease of a job ends, unless it is renewed."""
+    return job.confirmed_at + timedelta(seconds=job.lease_s)
+
+
+def must_end_at(job: Job) -> datetime:
+    """Return by when no leased instance of a job may run any more, unless the lease is renewed."""
+    return lease_end(job) + timedelta(seconds=NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s)
+
+
+def stop_grace_s(allocation: Allocation, now: datetime, usual_s: float) -> float:
+    """Return how many seconds an allocation gets to stop by itself: usually `usual_s`.
+
+    After the end of its lease it gets less, because the orchestrator will soon start it on another node.
+    """
+    leases = Job.objects.filter(pk=allocation.deployment_id, lease_s__gt=0).only("confirmed_at", "lease_s")
+    job = leases.first() if allocation.leased else None
+    if job is not None and lease_end(job) < now:
+        # Allocations are stopped one after the other, and all must have ended by the same time.
+        left_s = max(0.0, (must_end_at(job) - now).total_seconds())
+        return min(left_s, NUMBERS.lapse_stop_grace_s, usual_s)
+    return usual_s
+
+
+def jobs_due(now: datetime) -> list[str]:
+    """Return the jobs whose reports are due."""
+    due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
+    found = due.values_list("pk", "site")[:1000]
+    ended = site_context().ended if found else ()
+    return [pk for pk, site in found if site not in ended]

@@ -1,37 +1,62 @@
-"""Leases: how long a provider runs a job without hearing from the orchestrator.
-
-Until the whole deployment runs, any share may move to another site, so all jobs have a lease. After that, only shares
-with an ensemble node of `failure_recovery: redeploy` have one. A lease counts from the newest message that the site may
-have received. So a silent site gets no further lease, and counts as lost once its last lease, and the end of its
-allocations, must be over.
-"""
+"""The lease that the orchestrator's messages give to a part; `deployments.remote.rules.leases` says why."""
 
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import Share
-from deployments.nodes.services.loss import REDEPLOY
+from deployments.models import Part
+from deployments.remote.rules.leases import SILENT
+from deployments.remote.services.parts import instances_of
 from deployments.rules import states
-
-STARTING = (states.COMMITTING, states.PROVISIONING)
-SILENT = timedelta(seconds=NUMBERS.share_lost_s)
-# A share that is being started counts as lost later: its site may have received a message just before it fell silent.
-LATE = 2 * SILENT + timedelta(seconds=NUMBERS.share_ask_timeout_s)
+from deployments.version.selectors import wanted_in
 
 
-def lease_s(share: Share) -> float:
-    """Return for how many seconds the site may run its share without hearing from this one; 0 means hours.
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """The lease of a part, and the kinds of leased instances that it has."""
 
-    A share that is being started always has a lease: until all sites of its round have answered, it may still move to
-    another site.
-    """
-    begins = share.deployment.phase in STARTING or share.state == Share.State.ALLOCATING
-    return _seconds() if begins or redeploys(share) or _others_begin(share) else 0.0
+    part: Part
+    leased: bool
+    wanted: bool  # one of them is to go on
+    redeploys: bool  # one keeps its lease for ever
+    starts: bool  # one has it only until it has started
+
+    @classmethod
+    def of(cls, part: Part) -> Lease:
+        """Read the lease of a part."""
+        live = instances_of(part).filter(leased=True).exclude(status__in=states.ALLOCATION_TERMINAL)
+        rows = list(live.values_list("name", "version_id", "desired"))
+        lasting = {wanted_in(version)[name].redeploy for name, version, _ in rows}
+        wanted = any(desired in states.WANTED for _, _, desired in rows)
+        return cls(part, bool(rows), wanted, redeploys=True in lasting, starts=False in lasting)
+
+    @property
+    def seconds(self) -> float:
+        """For how long the site may run leased instances without hearing from this one.
+
+        A site that cannot change a part knows no leased instances; 0 tells it that its job has none.
+        """
+        return _seconds() if self.leased or not self.part.whole else 0.0
+
+    def given_up(self, now: datetime) -> bool:
+        """Say whether the site gets no further lease until it is heard of: its instances will move."""
+        return self.wanted and self.part.heard_at < now - SILENT
+
+    def asked(self, now: datetime) -> float | None:
+        """Return the lease that a request for the job's state gives; None if it gives none.
+
+        What is redeployed counts as lost before such a lease would end, so only answers to reports renew its lease.
+        """
+        return None if self.redeploys or self.given_up(now) else self.seconds
+
+    def asked_next(self, now: datetime) -> datetime:
+        """Return when to ask the site for its job's state if it does not report: often enough to renew the lease."""
+        return now + timedelta(seconds=NUMBERS.job_lease_s / 3 if self.starts else NUMBERS.share_poll_s)
 
 
 def _seconds() -> float:
@@ -44,49 +69,6 @@ def _seconds() -> float:
 
 
 def lease_at(did: str, ensemble_id: str, epoch: int) -> float | None:
-    """Return the lease of a site's share of an ensemble; None if it has no share."""
-    rows = Share.objects.select_related("deployment").filter(site=did, deployment=ensemble_id, epoch=epoch)
-    share = rows.first()
-    return None if share is None else lease_s(share)
-
-
-def lease_asked(share: Share, now: datetime) -> float | None:
-    """Return the lease that a request for a job's state gives; None if it gives none.
-
-    A share that can be redeployed counts as lost before such a lease would end, so only answers to reports renew it.
-    """
-    return None if redeploys(share) or given_up(share, now) else lease_s(share)
-
-
-def given_up(share: Share, now: datetime) -> bool:
-    """Return whether a silent site gets no further lease, because its share will move to another site."""
-    placing = share.deployment.phase in (*STARTING, states.UPDATING)
-    return placing and share.heard_at < now - SILENT and bool(lease_s(share))
-
-
-def asked_next(share: Share, now: datetime) -> datetime:
-    """Return when to ask a site for its job's state if it does not report.
-
-    That is often enough to renew the lease, and at once if the lease from the job's start is to be lifted.
-    """
-    if share.deployment.phase not in STARTING and share.state == Share.State.ALLOCATING:
-        return now
-    begins = share.deployment.phase in STARTING or _others_begin(share)
-    return now + timedelta(seconds=NUMBERS.job_lease_s / 3 if begins else NUMBERS.share_poll_s)
-
-
-def _others_begin(share: Share) -> bool:
-    """Return whether other sites of the round have yet to confirm their start: one refusal undoes the whole round."""
-    if share.deployment.phase != states.UPDATING:
-        return False
-    others = Share.objects.filter(
-        deployment=share.deployment_id, epoch=share.epoch, state=Share.State.ALLOCATING
-    )
-    return others.exclude(pk=share.pk).exists()
-
-
-def redeploys(share: Share) -> bool:
-    """Return whether the share has an ensemble node that is redeployed if its site is lost."""
-    # Read the raw JSON: parsing it for every report is too slow.
-    nodes = share.deployment.ensemble["V1"]["nodes"]
-    return any(nodes[name].get("failure_recovery") == REDEPLOY for name in share.nodes)
+    """Return the lease of a site's part of an ensemble; None if it has none."""
+    part = Part.objects.filter(site=did, deployment=ensemble_id, epoch=epoch).first()
+    return None if part is None else Lease.of(part).seconds

@@ -10,11 +10,11 @@ from django.db import transaction
 
 from deployments.bids.services.rounds import round_answered
 from deployments.bids.services.sampling import unentitled
-from deployments.models import BidRequest, Deployment, Share
-from deployments.nodes.services.redeploy import share_reported
+from deployments.models import BidRequest, Deployment, Part
+from deployments.remote.messages import JobState
 from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.reports import report_take
-from deployments.remote.services.shares import share_wake
+from deployments.remote.services.parts import part_wake
+from deployments.remote.services.received_reports import report_take
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from node.models import Peer
@@ -39,34 +39,28 @@ def bids_arrived(did: str, ensemble_id: str, nonce: int, document: Mapping[str, 
     return ""
 
 
-def job_reported(did: str, report: Mapping[str, Any], now: datetime) -> str:
+def job_reported(did: str, report: JobState, now: datetime) -> str:
     """Store a report; return why its job is no longer wanted, empty if it still is."""
-    ensemble_id, epoch = str(report["EnsembleID"]), int(report["Epoch"])
+    ensemble = f"ensemble {report.ensemble_id[:8]}"
     with transaction.atomic():
-        rows = Deployment.objects.select_for_update(no_key=True).filter(pk=ensemble_id, delete_wanted=False)
+        rows = Deployment.objects.select_for_update(no_key=True).filter(
+            pk=report.ensemble_id, delete_wanted=False
+        )
         deployment = rows.first()
         if deployment is None:
-            return f"ensemble {ensemble_id[:8]} no longer exists here"
-        share = (
-            Share.objects.select_related("deployment")
-            .filter(deployment=deployment, site=did, epoch=epoch)
-            .first()
-        )
-        if share is None:
-            return f"round {epoch} of ensemble {ensemble_id[:8]} was not given to this site"
-        if share.state == Share.State.WANTED:
+            return f"{ensemble} no longer exists here"
+        part = deployment.parts.filter(site=did, epoch=report.epoch).first()
+        if part is None:
+            return f"round {report.epoch} of {ensemble} was not given to this site"
+        if part.whole and part.state == Part.State.WANTED:
             return ""  # the answer to the commit is under way and says more
-        if share.state in (Share.State.REVERTING, Share.State.ENDED, Share.State.REFUSED):
-            if share.state == Share.State.REVERTING:
-                report_take(share, report, now)
-                wake(ADVANCE, deployment.pk, queue="orchestrator")
-            if report.get("Status") in states.TERMINAL:
-                # Only the answer to the revert ends the share, so ask for it now.
-                Share.objects.filter(pk=share.pk, state=Share.State.REVERTING).update(next_at=now)
-                share_wake(share)
-                return ""
-            return f"round {epoch} of ensemble {ensemble_id[:8]} is over"
-        if share_reported(share, report, now):
+        report_take(part, report, now)
+        if deployment.unreconciled:
             wake(ADVANCE, deployment.pk, queue="orchestrator")
-        ensemble_grant(did, ensemble_id)
+        if part.state not in (Part.State.REVERTING, Part.State.ENDED, Part.State.REFUSED):
+            ensemble_grant(did, deployment.pk)
+        elif report.status not in states.TERMINAL:
+            return f"round {report.epoch} of {ensemble} is over"
+        elif part.state == Part.State.REVERTING:
+            part_wake(part)  # only the answer to this site's message ends the part
     return ""

@@ -12,8 +12,9 @@ from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation, Deployment, Job, Share
+from deployments.models import Allocation, Deployment, Job, Part
 from deployments.remote.services.grants import ensemble_path
+from deployments.selectors import with_id
 from node.actors.rules.envelope import Payload
 from node.models import Node, Peer
 from node.peers.rules.addresses import pinned
@@ -54,14 +55,14 @@ def route_to_allocation(
 ) -> Routed:
     """Send a request to the site that runs the allocation; try each of its addresses twice.
 
-    Raise Refusal if the site never had a share of the deployment, RefusedThere if it refuses, and Unreachable if it
+    Raise Refusal if the site never had a part of the deployment, RefusedThere if it refuses, and Unreachable if it
     does not answer within `timeout_s` seconds.
     """
     site = site_of(allocation)
-    share = Share.objects.filter(deployment=allocation.deployment_id, site=site).order_by("-epoch").first()
-    if share is None:
+    part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
+    if part is None:
         raise Refusal("not_found", f"{site_name(site)} never had {allocation}", status=404)
-    asked = {"Epoch": share.epoch, "AllocName": str(allocation)} | dict(payload)
+    asked = {"Epoch": part.epoch, "AllocName": str(allocation)} | dict(payload)
     return route_to_site(site, path_at(allocation.deployment_id, what), asked, timeout_s=timeout_s)
 
 
@@ -130,7 +131,7 @@ def to_allocation(inbox: str, behavior: str, payload: Payload) -> tuple[str, Pay
 
     A message without an `Epoch` gets the one of the job.
     """
-    row = Allocation.objects.filter(pk=inbox).only("deployment", "ensemble_node", "name").first()
+    row = Allocation.objects.filter(with_id(inbox)).only("deployment", "ensemble_node", "name").first()
     if row is None:
         return None
     given = dict(payload) if isinstance(payload, Mapping) else {}

@@ -12,7 +12,7 @@ from django.db import transaction
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation, AllocationTombstone, Deployment, Share
+from deployments.models import Allocation, AllocationTombstone, Deployment, Part
 from deployments.remote.volume.messages import StoredVolume
 from deployments.rules import states
 from node.machine.signals import freed
@@ -70,7 +70,7 @@ def _people(site: str) -> dict[str, Identity]:
         .order_by()
         .values_list("owner_did", flat=True)
         .distinct(),
-        *Share.objects.filter(site=site).values_list("deployment__owner__did", flat=True).distinct(),
+        *Part.objects.filter(site=site).values_list("deployment__owner__did", flat=True).distinct(),
     }
     only = people.get(person_key(ran.pop(), site)) if len(ran) == 1 else None
     return people | {"": only} if only else people

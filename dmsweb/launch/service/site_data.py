@@ -75,9 +75,9 @@ def _extend(seconds: str) -> None:
 
 
 def _hold(seconds: str) -> None:
-    from deployments.remote.services.absence import shares_hold
+    from deployments.remote.services.absence import parts_hold
 
-    shares_hold(float(seconds))
+    parts_hold(float(seconds))
 
 
 def _migrate(_: str) -> None:

@@ -16,9 +16,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
 from deployments.bids.rules.signed import Terms, bid_sign
 from deployments.bids.services import rounds
+from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Share
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.actors.rules.envelope import Envelope
 from node.capability.rules.location import Coordinates
 from node.models import Node, Onboarding, Peer

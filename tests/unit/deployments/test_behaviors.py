@@ -12,10 +12,10 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments import behaviors, outside
+from deployments.engine.advance import deployment_advance
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.services.advance import deployment_advance
 from deployments.tracing import following
 from node.actors.actor import local_actor
 from node.actors.invocation import receive

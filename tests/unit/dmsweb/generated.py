@@ -22,7 +22,7 @@ from capabilities.rules.refusal import Refusal
 from deployments import models as work
 from deployments import outside as work_outside
 from deployments.browse import services as browsing
-from deployments.services.advance import deployment_advance
+from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.token.services import token_create
 from node import models as machine
 from node import outside as node_outside

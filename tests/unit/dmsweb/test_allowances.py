@@ -10,9 +10,9 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.received_requests import request_answer
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
 from deployments.placement.plan import plan
-from deployments.services.advance import deployment_advance
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.actors import invocation

@@ -15,8 +15,8 @@ from django.urls import NoReverseMatch, reverse
 
 from capabilities.admin import ReadOnlyAdmin
 from capabilities.models import AuditEntry, Role, Token
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.services import login_link_create
 from dmsweb.accounts.token.services import token_create

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world

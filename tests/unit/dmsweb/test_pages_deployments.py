@@ -10,10 +10,10 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Bid, BidRequest, Deployment, DeploymentEvent
 from deployments.pages.examples import about, examples
 from deployments.pages.rules.progress import steps
-from deployments.services.advance import deployment_advance
 from deployments.services.timeline import record
 from node.models import Node
 from tests.unit.deployments.world import GIB, allocation, ensemble

@@ -7,8 +7,8 @@ from django.test import Client
 
 from capabilities.models import Token
 from capabilities.services import revoke
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
-from deployments.services.advance import deployment_advance
 from node.models import Invitation, Peer
 from node.outside import OUTSIDE
 from node.peers.rules.invitations import Link

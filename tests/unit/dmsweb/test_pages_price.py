@@ -8,8 +8,8 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import Ending, allocation_ended
+from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, Deployment, PriceLimit
-from deployments.services.advance import deployment_advance
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE

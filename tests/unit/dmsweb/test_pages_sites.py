@@ -22,7 +22,7 @@ from capabilities.rules.times import moment_of
 from capabilities.services import grant, identity_for_peer, root_add, root_remove
 from capabilities.token.rules.tokens import issue
 from deployments.models import Deployment, Job, Share
-from deployments.pages.rules.graph import Curve, Part, Vertex, Way, draw
+from deployments.pages.rules.graph import Curve, Member, Vertex, Way, draw
 from deployments.remote.selectors import jobs
 from node.models import ShownToken
 from tests.unit.deployments.world import GIB
@@ -245,7 +245,7 @@ def along(first: Curve, second: Curve) -> bool:
 @pytest.mark.parametrize("columns", [1, 2, 5])
 def test_twenty_nodes_and_their_ways_do_not_cover_each_other(columns: int, seed: int) -> None:
     vertices = [
-        Vertex(f"n{number}", "", "running", (Part("a", "running"),) * (number % 7)) for number in range(20)
+        Vertex(f"n{number}", "", "running", (Member("a", "running"),) * (number % 7)) for number in range(20)
     ]
     chance = random.Random(seed)
     ways = [Way(number, f"n{number % 20}", f"n{chance.randrange(20)}", 10) for number in range(30)]

@@ -8,8 +8,8 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, Deployment
-from deployments.services.advance import deployment_advance
 from node.actors.dispatch import find
 from node.actors.invocation import invoke
 from node.actors.rules.parsing import parse

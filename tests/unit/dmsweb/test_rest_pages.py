@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from django.test import Client
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from dmsweb.middleware import POLICY

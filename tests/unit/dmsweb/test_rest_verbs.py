@@ -10,8 +10,8 @@ from django.utils import timezone
 from rest_framework.test import APIClient
 
 from capabilities.models import AuditEntry
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Secret
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.models import Volume

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.nodes.services.loss import node_beat
-from deployments.services.advance import deployment_advance
 from deployments.translate import translate
 from node.actors.invocation import invoke
 from node.models import Onboarding

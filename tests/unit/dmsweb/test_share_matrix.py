@@ -18,10 +18,10 @@ from django.utils import timezone
 
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
-from deployments.services.advance import deployment_advance
 from deployments.sharing.rules import PATHS, Level
 from deployments.vm.models import VmImage
 from dmsweb.accounts.models import User

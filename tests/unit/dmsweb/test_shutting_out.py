@@ -20,7 +20,7 @@ from capabilities.retention import sweep
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import site_context, tokens_of
 from capabilities.token.rules.tokens import TokenList, issue
-from deployments.services.advance import deployment_advance
+from deployments.engine.advance import deployment_advance
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.models import LoginLink, PersonInvitation, User
 from dmsweb.accounts.roles import role_assign, role_set, roles_ensure

@@ -15,8 +15,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from deployments.services.advance import deployment_advance
 from node.outside import OUTSIDE
 from node.pages import live
 from tests.unit.deployments import world

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, DeploymentEvent
-from deployments.services.advance import deployment_advance
 from node.volume.services import volume_begin, volume_mounted
 from tests.unit.deployments import world
 from workers.allocation import disks

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.allocation import services as run
 from workers.executors.base import Cause, Execution, State

@@ -9,8 +9,8 @@ import pytest
 from django.db import DatabaseError
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, DeploymentEvent
-from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.executors.base import Cause, ExecutorError
 from workers.health import runner as module

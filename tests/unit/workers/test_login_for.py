@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.allocation.request import request_of
 

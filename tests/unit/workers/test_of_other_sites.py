@@ -16,7 +16,7 @@ from websockets.sync.server import ServerConnection, serve
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.control import allocation_restart_ask, allocation_stop_ask
+from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
 from deployments.logs.rules.cursor import SECOND_NS, Cursor, pack
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Share

@@ -16,10 +16,10 @@ from node import wake
 from node.logger.rules.context import bind, request_id
 from tests.support.services import wait_for
 from workers.runtime import pool, tracing
-from workers.runtime.pool import SPARE_THREADS, Call, Part, Pool, send_once
+from workers.runtime.pool import SPARE_THREADS, Call, Lane, Pool, send_once
 
 __all__ = ["tracing"]  # its signals carry the id of a request into a task
-SLOW, URGENT, OTHER = Part("slow", 4), Part("urgent", 4, urgent=True), Part("other", 64)
+SLOW, URGENT, OTHER = Lane("slow", 4), Lane("urgent", 4, urgent=True), Lane("other", 64)
 QUEUE = "pool-test"
 
 
@@ -114,14 +114,14 @@ def test_what_waits_is_sent_again_although_another_worker_got_the_calls_before_i
     wait_for(lambda: sorted(worker.ended) == [*left, "sweep"], what="the calls that waited", timeout_s=10)
 
 
-def call(kind: Part, name: object, holder: str = "") -> Call:
+def call(kind: Lane, name: object, holder: str = "") -> Call:
     return Call(kind.name, (name,), QUEUE, kind, (holder,) if holder else ())
 
 
 @pytest.mark.parametrize("size", [2, 3, 4, 8, 16, 160])
 def test_a_stop_finds_a_thread_whatever_else_hangs(size: int) -> None:
     threads = Pool(size)
-    kinds = [Part(f"kind {number}", 64) for number in range(12)]
+    kinds = [Lane(f"kind {number}", 64) for number in range(12)]
     running = sum(threads.enter(call(kind, number)) for kind in kinds for number in range(200))
     assert 1 <= running <= max(1, size - SPARE_THREADS)
     assert threads.enter(call(URGENT, "stop"))

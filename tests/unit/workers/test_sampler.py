@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample
-from deployments.services.advance import deployment_advance
 from node.machine.services.ledger import ledger
 from node.models import Node
 from tests.unit.deployments import world

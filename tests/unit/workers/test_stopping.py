@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from deployments.remote.services.shares import shares_due
 from django.utils import timezone
 
 from capabilities.key.rules.did import did_of
@@ -21,7 +22,6 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.rounds import rounds_uncollected
 from deployments.models import BidRequest, Share
-from deployments.remote.services.shares import shares_due
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
 from node.capability import benchmark

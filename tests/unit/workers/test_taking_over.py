@@ -6,8 +6,8 @@ import pytest
 from django.db import OperationalError
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
-from deployments.services.advance import deployment_advance
 from tests.unit.deployments import world
 from workers.allocation import reconciliation
 from workers.runtime import lifecycle

@@ -14,8 +14,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.allocation.services.samples import is_kept, samples_forget, samples_keep
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node

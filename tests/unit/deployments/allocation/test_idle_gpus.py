@@ -9,8 +9,8 @@ from django.utils import timezone
 
 from deployments.allocation.rules.idle import Idle, Step, Told, idle, step
 from deployments.allocation.services.idle import idle_gpus
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from tests.unit.deployments import world
 

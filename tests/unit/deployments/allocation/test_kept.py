@@ -5,19 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from deployments.services.start import deployment_start
 from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.kept import kept_of
+from deployments.engine.advance import deployment_advance
 from deployments.files.services import files_in_use
 from deployments.image.selectors import users_of
 from deployments.models import Allocation, Deployment
 from deployments.quota.services import quota_set, used_by
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.removal import deployments_delete
-from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from node.machine.rules.resources import Resources
 from node.machine.services.capacity import Fitting

@@ -17,10 +17,10 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import recovery
 from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import claim
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec, RestartSpec, SupervisorSpec
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Reservation
 from tests.unit.deployments import world
 

@@ -12,9 +12,9 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import claim
 from deployments.allocation.services.uptime import allocations_up
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import stop_ask
 from tests.unit.deployments import world
 

@@ -9,10 +9,10 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan import plan
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.machine.rules.gpus import Gpu
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE

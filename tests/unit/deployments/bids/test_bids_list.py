@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.services.advance import deployment_advance
+from deployments.engine.advance import deployment_advance
 from node.actors.invocation import invoke
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site

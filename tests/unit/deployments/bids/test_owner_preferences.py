@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
 from deployments.placement.plan import plan
-from deployments.services.advance import deployment_advance
 from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
 
 pytestmark = pytest.mark.django_db

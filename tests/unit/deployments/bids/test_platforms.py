@@ -11,9 +11,9 @@ from deployments.allocation.api import AllocationSerializer
 from deployments.allocation.services.lifecycle import allocation_started
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import offers
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
 from deployments.models import Allocation, Bid
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from tests.unit.deployments import world
 

@@ -15,6 +15,7 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.services import rounds
 from deployments.bids.services.predecessors import claimant_of, verified_predecessors
 from deployments.bids.services.received_requests import request_answer
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.placement.plan import plan
@@ -25,7 +26,6 @@ from deployments.queue.services.holdings import holdings_on
 from deployments.quota.services import demand_in, enforce, quota_set, used_by
 from deployments.remote.messages import BidRequestMessage
 from deployments.remote.services import jobs
-from deployments.services.advance import deployment_advance
 from deployments.volume.places import places_of
 from node.machine.services import ledger
 from node.models import Node, Peer, Reservation, Volume

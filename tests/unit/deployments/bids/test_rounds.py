@@ -6,20 +6,20 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from deployments.placement.services.negotiation import allocations_delete
 from django.utils import timezone
 
 from capabilities.models import Anchor
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import rounds
+from deployments.engine.advance import deployment_advance
 from deployments.matching import Links
 from deployments.models import Allocation, BidRequest, Deployment, Share
 from deployments.placement.services import edges
 from deployments.placement.services.edges import edges_measure
-from deployments.placement.services.negotiation import allocations_delete
 from deployments.remote.services.provider_messages import bids_arrived
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import Provider, again, bids_in, steps, submitted

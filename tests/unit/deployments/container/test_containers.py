@@ -14,9 +14,9 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.container.rules import allocation_id, name_for, tree
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
 from deployments.models import Allocation, Deployment
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.machine.services.hardware import external_containers_record

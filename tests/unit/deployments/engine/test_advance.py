@@ -12,10 +12,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import under_way
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _notes
 from deployments.rules import states
-from deployments.services.advance import deployment_advance, under_way
 from deployments.services.deadlines import waited_for
 from deployments.services.timeline import IllegalArrow, move
 from node.models import PortReservation, Reservation

@@ -6,15 +6,15 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Share
-from deployments.nodes.services.redeploy import shares_watch
 from deployments.remote.services.conversation import message_due
 from deployments.remote.services.leases import LATE, SILENT
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (

@@ -11,11 +11,11 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.recovery import execution_id
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
 from deployments.nodes.services import redeploy
 from deployments.nodes.services.loss import node_beat, nodes_watch, not_redeployed, note_lost_nodes
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import stop_ask
 from node.models import Node, Reservation
 from node.workers.services import leave

@@ -8,10 +8,10 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.quota.services import quota_set
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Node
 from tests.unit.deployments import world
 

@@ -7,10 +7,10 @@ from datetime import timedelta
 import pytest
 from django.utils import timezone
 
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import overdue_allocations, overdue_stop
 from tests.unit.deployments import world
 

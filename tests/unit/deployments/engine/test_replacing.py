@@ -5,19 +5,19 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 import pytest
+from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services.control import allocation_stop_ask
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import allocation_stop_ask
 from deployments.models import Allocation, BidRequest, Deployment, Share
-from deployments.nodes.services.redeploy import shares_watch
 from deployments.placement.services.commit import deadline_of
 from deployments.remote.services.leases import LATE, lease_s
 from deployments.remote.services.provider_messages import job_reported
 from deployments.remote.services.reports import STOPPED_THERE
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.models import Node, Onboarding
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world

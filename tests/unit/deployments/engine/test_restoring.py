@@ -7,15 +7,15 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, BidRequest, Deployment, Share
 from deployments.nodes.services import redeploy
-from deployments.nodes.services.redeploy import shares_watch
 from deployments.rules import states
 from deployments.services import deadlines
-from deployments.services.advance import deployment_advance
 from node.machine.services.hardware import WORKER_STARTED, node_event
 from node.models import NodeEvent
 from node.peers.rules.delivery import Unreachable

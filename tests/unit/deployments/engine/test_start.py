@@ -8,9 +8,9 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import stop_ask
 from node.actors.invocation import invoke
 from node.models import Onboarding, PortReservation, Reservation

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from deployments.engine.advance import deployment_advance
 from deployments.graph.selectors import providers_graph
 from deployments.models import Allocation, BidRequest
-from deployments.services.advance import deployment_advance
 from node.actors.invocation import invoke
 from node.graph.rules import Edge, Graph, Vertex
 from node.models import Peer

@@ -11,10 +11,10 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
 from deployments.image.rules import image_of
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.models import Allocation
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.image.services import Found, images_found, pull_ended

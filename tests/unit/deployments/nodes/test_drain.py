@@ -10,10 +10,10 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.bids.services.bidding import needed
+from deployments.engine.advance import deployment_advance
+from deployments.engine.freed_resources import resources_freed
 from deployments.models import Deployment
-from deployments.nodes.services.freed_resources import resources_freed
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.machine.services.ledger import LedgerItem, commit

@@ -12,10 +12,10 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.loss import node_beat, note_lost_nodes
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, Reservation

@@ -9,10 +9,10 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.guests import guests_leave
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from node.capability.rules.preferences import GUEST_HOURS, Facts, closes_at, compare, read
 from node.machine.rules.resources import Resources
 from node.models import Node

@@ -8,9 +8,9 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.reconciliation import leftovers_mend
-from deployments.services.advance import deployment_advance
 from node.models import Node, NodeEvent, PortReservation, Reservation
 from tests.unit.deployments import world
 

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
 from deployments.rules import states
 from deployments.rules.reasons import MEMBERS
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample

@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.bidding import offers
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble import Ensemble, parse, parse_document
 from deployments.ensemble.binding import read_binding, written
 from deployments.ensemble.document import node_document
 from deployments.ensemble.manifest import allocation_manifest
 from deployments.ensemble.parts import addresses_of
-from deployments.services.advance import deployment_advance
 from deployments.translate import translate
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from bench.lab import WEIGHTS, Lab
 from capabilities.models import Identity, Organisation, Team
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup, UsageHour
 from deployments.queue.rules.backfill import Outlook, Waiting, look
 from deployments.queue.rules.demand import Demand, FreeCapacity
@@ -27,7 +28,6 @@ from deployments.queue.rules.fairness import (
 )
 from deployments.queue.services.fairness import capacity, held_now, order_of, use_count, weight_set
 from deployments.queue.services.queue import places, standing
-from deployments.services.advance import deployment_advance
 from deployments.usage.rules import hour_of
 from node.machine.rules.ledger import UNKNOWN, view_of
 from node.machine.rules.resources import Resources

@@ -13,13 +13,14 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import under_way
+from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.models import BidRequest, Deployment
-from deployments.nodes.services.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.placement.services import commit
 from deployments.queue.services import queue
 from deployments.queue.services.queue import places
 from deployments.rules import states
-from deployments.services.advance import deployment_advance, under_way
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -126,7 +127,7 @@ def test_the_reason_stays_fresh_while_it_waits(node, owner) -> None:
 def test_freed_resources_wake_a_worker_only_while_somebody_waits(node, owner, monkeypatch) -> None:
     woken: list[str] = []
     monkeypatch.setattr(
-        "deployments.nodes.services.freed_resources.wake", lambda task, *args, queue: woken.append(task)
+        "deployments.engine.freed_resources.wake", lambda task, *args, queue: woken.append(task)
     )
     first, second = deploy(node, owner, 1), deploy(node, owner, 1)
     end(node, first)

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from deployments.remote.services.ended_jobs import jobs_due, jobs_let_go, stop_grace_s
 from django.utils import timezone
 
 from capabilities.key.rules.did import did_of
@@ -21,6 +22,7 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.rules.signed import answer_read
 from deployments.bids.services import received_requests
 from deployments.bids.services.received_requests import request_answer
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
 from deployments.ensemble.parts import part_of
 from deployments.files.behaviors import allocation_results
@@ -29,7 +31,6 @@ from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
 from deployments.remote import behaviors as behaviors_remote
 from deployments.remote.messages import BidRequestMessage
 from deployments.remote.services import jobs
-from deployments.remote.services.ended_jobs import jobs_due, jobs_let_go, stop_grace_s
 from deployments.remote.services.reports import (
     digest_of,
     report_answered,
@@ -39,7 +40,6 @@ from deployments.remote.services.reports import (
 )
 from deployments.remote.services.routing import path_at
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import overdue_stop
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation

@@ -13,12 +13,12 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, identity_for_peer
 from deployments.bids.rules.signed import refusal_sign
+from deployments.engine.advance import deployment_advance
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Share
 from deployments.remote.services.grants import ensemble_path
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.rules import states
-from deployments.services.advance import deployment_advance
 from deployments.services.unconfirmed_ends import unreached
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,14 +14,13 @@ from hypothesis import strategies as st
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import grant, identity_for_peer
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.models import Deployment, Share
-from deployments.nodes.services.redeploy import shares_watch
 from deployments.remote.volume import messages
 from deployments.remote.volume.messages import StoredVolume
 from deployments.remote.volume.selectors import demand_stored
 from deployments.remote.volume.services import volume_assign, volumes_compare
-from deployments.services.advance import deployment_advance
 from deployments.volume.removal import volume_delete
 from node.actors.invocation import invoke
 from node.models import Peer, Volume

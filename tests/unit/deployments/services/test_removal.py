@@ -13,9 +13,9 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Share
 from deployments.selectors import tombstones_visible_to, visible_to
-from deployments.services.advance import deployment_advance
 from deployments.services.removal import take_away
 from tests.unit.deployments import world
 from tests.unit.deployments.test_behaviors import Site, site

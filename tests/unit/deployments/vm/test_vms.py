@@ -10,9 +10,9 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
 from deployments.outside import OUTSIDE as DEPLOYMENTS
-from deployments.services.advance import deployment_advance
 from dmsweb.accounts.services import user_create
 from dmsweb.cli.files.scan import scan
 from node.actors.invocation import invoke

@@ -10,10 +10,10 @@ from hypothesis import strategies as st
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
 from deployments.ensemble.names import VOLUME
 from deployments.models import Allocation, Deployment
 from deployments.outside import OUTSIDE
-from deployments.services.advance import deployment_advance
 from deployments.services.stop import stop_ask
 from deployments.translate import translate
 from deployments.translate.mounts import exact_name

@@ -12,13 +12,13 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import deployment_start
 from deployments.models import Deployment
 from deployments.nodes.services.loss import node_beat
 from deployments.placement.plan import plan
 from deployments.rules import states
 from deployments.rules.reasons import VOLUME_HERE
-from deployments.services.advance import deployment_advance
-from deployments.services.start import deployment_start
 from deployments.services.stop import stop_ask
 from deployments.volume.removal import volume_delete
 from deployments.volume.told import volumes_told

@@ -18,10 +18,10 @@ from capabilities.people.services import (
 )
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
 from deployments.queue.rules.demand import Demand
 from deployments.quota.services import quota_reasons, quota_set, used_by
-from deployments.services.advance import deployment_advance
 from deployments.services.teams import team_set
 from deployments.sharing.rules import Level
 from dmsweb.accounts.roles import role_get

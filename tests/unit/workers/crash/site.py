@@ -22,11 +22,11 @@ from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.allocation.services.recovery import START, STOP
 from deployments.allocation.services.uptime import SETTLE
+from deployments.engine.advance import CLEAN_UP, PREPARE, deployment_advance
+from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.rules import states
 from deployments.services import removal
-from deployments.services.advance import CLEAN_UP, PREPARE, deployment_advance
 from deployments.services.stop import ADVANCE, stop_ask
 from node.machine.services import ledger
 from node.models import Node

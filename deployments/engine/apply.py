@@ -1,0 +1,187 @@
+"""Writes a plan to the rows, and wakes the workers for what has to happen outside. It decides nothing."""
+
+from __future__ import annotations
+
+import logging
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.lifecycle import allocations_stop, allocations_write_off, ask_start
+from deployments.allocation.services.uptime import settle_soon
+from deployments.engine import instances
+from deployments.engine import plan as actions
+from deployments.engine.bidding import Bidder
+from deployments.engine.effects import wish_of
+from deployments.engine.facts import Bidding, Facts, Waiting
+from deployments.engine.plan import Action, Plan
+from deployments.models import Allocation, Deployment, Job, Part
+from deployments.open.publishing import publications_pass_on
+from deployments.queue.services import queue
+from deployments.remote.services.parts import part_release, parts_tell
+from deployments.rules import states
+from deployments.rules.outcomes import UNCONFIRMED, outcome_of
+from deployments.rules.states import Desired, Status
+from deployments.services.stop import ADVANCE, stop_ask
+from deployments.services.timeline import announce, record
+from deployments.version.selectors import ensemble_in
+from node.logger.rules.spans import happened
+from node.machine.services.ledger import release
+from node.pages.rules.formats import count
+from node.wake import node_queue, wake
+
+logger = logging.getLogger(__name__)
+CLEAN_UP = "workers.tasks.execute.clean_up"
+
+
+def apply(deployment: Deployment, plan: Plan, bidder: Bidder, now: datetime) -> Bidding:
+    """Carry out a plan in the caller's transaction; return what has come of its bids, if it asks for any."""
+    placing = None
+    for action in plan.actions:
+        if isinstance(action, actions.OnAllocations):
+            placing = action
+        else:
+            _carry_out(deployment, plan.facts, action, now)
+    if isinstance(placing, actions.Commit):
+        record(deployment, "bid", placing.reason)
+    _store_status(deployment, plan, now)
+    announce(deployment, {one.machine.id for one in plan.facts.live if not one.site})
+    # Bids come last: the deadline and the volumes' places depend on the status.
+    if isinstance(placing, actions.AskForBids):
+        return bidder.ask(plan.expected, placing, now)
+    if isinstance(placing, actions.Commit):
+        return bidder.commit(plan.expected, placing, now)
+    return Waiting() if any(isinstance(action, actions.Enqueue) for action in plan.actions) else None
+
+
+def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: datetime) -> None:
+    match action:
+        case actions.OnInstances():
+            _on_instances(deployment, action, now)
+        case actions.MarkLost():
+            Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
+            record(deployment, "recovery", f"{action.name}: {action.reason}", site=action.site)
+        case actions.Release():
+            part_release(deployment, action.site, now)
+        case actions.Enqueue():
+            queue.enter(deployment, list(action.lines), most_s=action.most_s)
+        case actions.Explain() if not facts.launching and action.reason != facts.reason:
+            record(deployment, "recovery", action.reason)
+        case actions.StopPredecessors():
+            _stop_predecessors(deployment, facts, action.reason, now)
+        case actions.Fail():
+            _store(deployment, desired=Desired.STOP, failure=action.reason)
+            if action.given_back:
+                Job.objects.filter(pk=deployment.pk).update(lapsed=True)
+
+
+def _on_instances(deployment: Deployment, action: actions.OnInstances, now: datetime) -> None:
+    rows = Allocation.objects.filter(pk__in=action.keys)
+    if held := [
+        one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
+    ]:
+        record(deployment, "commit", f"committed {count(len(held), 'allocation')}")
+    match action:
+        case actions.Start():
+            ask_start(
+                [
+                    Allocation(pk=one.key, attempt=one.attempt, node_id=one.machine.id)
+                    for one in action.instances
+                ]
+            )
+            return
+        case actions.WriteOff():
+            allocations_write_off(rows, action.cause, action.reason, now)
+            kind = "shutdown" if action.cause == UNCONFIRMED else "recovery"
+            record(deployment, kind, f"{action.subject}: {action.reason}"[:1000], cause=action.cause)
+            return
+        case actions.Prepare():
+            instances.prepare(rows)
+        case actions.SwitchOver():
+            instances.switch_over(
+                deployment, rows, replacing=not all(one.current for one in action.instances)
+            )
+            instances.give_addresses(deployment, rows)
+        case actions.Resume():
+            instances.resume(deployment, rows, now)
+        case actions.Stop():
+            allocations_stop(rows, Desired.STOP, action.reason)
+        case actions.Retire():
+            record(deployment, "recovery", f"{action.reason}: retiring {action.subject}"[:1000])
+            allocations_stop(rows, Desired.RETIRE, action.reason)
+        case actions.Discard():
+            release(action.keys)
+            rows.delete()
+        case actions.LiftLease():
+            rows.update(leased=False)
+    if sites := {one.site for one in action.instances} - {""}:
+        asked = None if isinstance(action, actions.LiftLease) else rows
+        parts_tell(deployment, sites, wish_of(action), now, asked)
+
+
+def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: datetime) -> None:
+    for one in (one for one in facts.predecessors if not one.stopping):
+        old = Deployment.objects.select_for_update(no_key=True).get(pk=one.id)
+        stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
+        # Nobody comes back for the files in its containers.
+        instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
+        record(deployment, "notice", f"stopping {one}: {why}", stopped=one.id)
+    publications_pass_on(deployment, ensemble_in(deployment.version_id), replaces=True, now=now)
+    # A deadline must not end it between the stop of the former version and its own start.
+    _store(
+        deployment,
+        deadline_at=max(deployment.deadline_at, now + timedelta(seconds=NUMBERS.commit_lifetime_s / 2)),
+    )
+
+
+def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
+    before, after = plan.facts, plan.expected
+    if deployment.predecessors and not before.predecessors:
+        _store(deployment, predecessors=[])  # one of them may be started again, and is then in nobody's way
+    if not after.queued:
+        queue.leave(deployment)
+    values: dict[str, object] = {
+        "reason": after.reason,
+        "reasons": list(after.reasons),
+        "running_at": after.running_at,
+    }
+    if after.status is not before.status:
+        values |= {"status": after.status.value, "updated_at": now}
+        data = {"from": before.status.value, "to": after.status.value} | (
+            {"reason": after.reason} if after.reason else {}
+        )
+        record(deployment, "status", plan.news, **data)  # type: ignore[arg-type]
+        logger.info("%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news)
+        happened("status", status=after.status.value)
+    if after.ended:
+        unconfirmed = any(one.cause == UNCONFIRMED for one in after.instances)
+        stopped, ran = after.desired is Desired.STOP, after.running_at is not None
+        values["outcome"] = outcome_of(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
+        values["completed_at"] = now
+    _store(deployment, **values)
+    started = after.running_at != before.running_at or (before.status, after.status) == (
+        Status.UPDATING,
+        Status.RUNNING,
+    )
+    for node_id in {one.machine.id for one in after.live if not one.site} if started else ():
+        settle_soon(deployment.pk, node_id)
+    if after.ended:
+        _finish(deployment, after)
+
+
+def _finish(deployment: Deployment, facts: Facts) -> None:
+    """Remove what the instances shared on this site's nodes, and wake the deployments that replace this one."""
+    for node_id in {one.machine.id for one in facts.instances if not one.site}:
+        wake(CLEAN_UP, deployment.pk, queue=node_queue(node_id))
+    if facts.desired is Desired.STOP:
+        alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, completed_at=None)
+        for key, predecessors in alike.values_list("pk", "predecessors"):
+            if deployment.pk in predecessors:
+                wake(ADVANCE, key, queue="orchestrator")
+
+
+def _store(deployment: Deployment, **values: object) -> None:
+    """Store the values that differ, in the row and in the object."""
+    if changed := {name: value for name, value in values.items() if getattr(deployment, name) != value}:
+        Deployment.objects.filter(pk=deployment.pk).update(**changed)
+        for name, value in changed.items():
+            setattr(deployment, name, value)

@@ -1,0 +1,172 @@
+"""Carries out the two actions that find a place: a bidding round, and the commit of its winners."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+from functools import cached_property
+from typing import Any
+
+from django.db import transaction
+
+from capabilities.rules.refusal import Refusal
+from deployments.bids.services import bidding, rounds
+from deployments.bids.services.predecessors import replaced_by
+from deployments.engine.facts import Bidding, Facts, Machine, Open, Uncommitted, Unplaced, Waiting, Won
+from deployments.engine.plan import AskForBids, Commit
+from deployments.engine.rules.placing import time_is_up
+from deployments.ensemble.model import Ensemble
+from deployments.models import Bid, BidRequest, Deployment
+from deployments.placement.services.choice import round_decide
+from deployments.placement.services.commit import commit_placement
+from deployments.queue.services import queue
+from deployments.quota.services import demand_in, enforce
+from deployments.remote.services.parts import parts_open
+from deployments.rules.machines import one_machine_reasons
+from deployments.rules.reasons import Line, line
+from deployments.rules.versions import narrowed
+from deployments.version.selectors import ensemble_in
+from deployments.volume.places import request_of
+from node.machine.services.ledger import NOBODY_AHEAD, Ahead
+from node.models import Node, Peer
+from node.outside import OUTSIDE
+from node.peers.services.remote_nodes import peer_keys
+from node.wake import NETWORK, node_queue, wake
+
+PREPARE_NETWORK = "workers.tasks.execute.prepare"
+
+
+class Bidder:
+    """Asks for the bids of one deployment and commits them, within one transaction."""
+
+    def __init__(self, deployment: Deployment, *, has_room: bool = False) -> None:
+        self._deployment, self._has_room = deployment, has_room
+        self._winners: Mapping[str, Bid] = {}
+
+    @cached_property
+    def _usage(self) -> Mapping[str, Any] | None:
+        return OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
+
+    def ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
+        """Begin a round, or go on with the open one, and return how it stands."""
+        deployment, ensemble = self._deployment, self._narrowed(action)
+        answers: list[Bid] = []
+        if facts.bidding == Open():
+            request = deployment.bid_requests.get(round=deployment.attempt)
+        else:
+            ahead = self._ahead(ensemble) if facts.launching else NOBODY_AHEAD
+            if facts.queued and (known := self._without_round(facts, ensemble, ahead, now)):
+                return known
+            request, answers = self._open(facts, action, ensemble, ahead, now)
+        # If no worker collects the bids of other sites for long, this site's own decide, but only if they suffice.
+        if request.closed_at is None and not rounds.round_left_alone(request, now):
+            return Waiting()
+        decided = round_decide(request, ensemble, now, answers)
+        if request.closed_at is None and not decided.placement.complete:
+            if rounds.round_old(request, now):
+                rounds.round_end(request, now)
+            return Waiting()
+        if not request.decided:
+            rounds.round_end(request, now)
+        if not decided.placement.complete:
+            lines = decided.reasons + rounds.reasons_of(request)
+            return self._unplaced(facts, ensemble, decided.placement.missing, lines, now)
+        self._winners = decided.winners
+        return Won(
+            {
+                name: Machine(id=one.pk, name=one.name, site=one.site)
+                for name, one in decided.providers.items()
+            }
+        )
+
+    def commit(self, facts: Facts, action: Commit, now: datetime) -> Uncommitted | None:
+        """Commit the winning bids of this site, and ask the other sites to commit theirs."""
+        deployment = self._deployment
+        ensemble = narrowed(ensemble_in(deployment.version_id), action.names, {})
+        winners = {name: self._winners[name] for name in action.machines}
+        remote = {name: bid for name, bid in winners.items() if bid.node.site}
+        try:
+            with transaction.atomic():
+                enforce(
+                    deployment.owner,
+                    demand_in(deployment),
+                    without=deployment.pk,
+                    succeeds=deployment.name,
+                    predecessors=replaced_by(deployment),
+                )
+                rows = commit_placement(
+                    deployment, ensemble, {name: bid.node for name, bid in winners.items()}, self._usage
+                )
+                parts_open(deployment, remote, rows, now)
+        except Refusal as refusal:
+            lines = tuple(line(one, peer=deployment.orchestrator.name) for one in refusal.reasons)
+            return Uncommitted(refusal.detail, lines, final=refusal.code == "quota_exceeded")
+        # Other sites have to commit first, and this node can use that time.
+        here = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
+        for executor in {
+            row.executor for row in here if not row.spec["execution"]["params"].get("network_mode")
+        }:
+            wake(PREPARE_NETWORK, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
+        return None
+
+    def _narrowed(self, action: AskForBids) -> Ensemble:
+        homes = Node.known.in_bulk([one.id for one in action.machines.values()])
+        peers = {name: homes[one.id].peer_id for name, one in action.machines.items()}
+        return narrowed(ensemble_in(self._deployment.version_id), action.names, peers)
+
+    def _ahead(self, ensemble: Ensemble) -> Ahead:
+        deployment = self._deployment
+        demand = bidding.demand_of(ensemble)
+        return queue.ahead_of(deployment.orchestrator, demand, owner=deployment.owner, deployment=deployment)
+
+    def _without_round(self, facts: Facts, ensemble: Ensemble, ahead: Ahead, now: datetime) -> Bidding:
+        """Return how a queued deployment stands if a round would tell nothing new; None if it needs one."""
+        deployment = self._deployment
+        requested = request_of(deployment, ensemble)
+        found = bidding.offers(
+            deployment.orchestrator, requested, self._usage, owner=deployment.owner, ahead=ahead
+        )
+        if not any(found.values()):
+            return None
+        if not queue.asks_others(deployment, requested):
+            lines = [one for many in found.values() for one in many]
+            return self._unplaced(facts, ensemble, tuple(found), lines, now)
+        # It asks again after each pause, and once before it gives up.
+        due = time_is_up(facts, now) or queue.ask_due(now, deployment.queued_at, facts.asked_at)
+        return None if self._has_room or due else Waiting()
+
+    def _open(
+        self, facts: Facts, action: AskForBids, ensemble: Ensemble, ahead: Ahead, now: datetime
+    ) -> tuple[BidRequest, list[Bid]]:
+        deployment, nodes = self._deployment, list(facts.nodes_of(action.names))
+        if facts.queued:
+            # Keep only the newest round of a queued deployment: there may be hundreds.
+            deployment.bid_requests.filter(decided=True).delete()
+        if not facts.launching:
+            # Ensemble nodes that are pinned to a site that is away must not delay the others.
+            peers = Peer.objects.filter(did__in=rounds.refusers(deployment))
+            away = {key for peer in peers for key in peer_keys(peer)}
+            nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
+        deployment.attempt += 1
+        Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
+        request, answers = rounds.round_open(
+            deployment, request_of(deployment, ensemble, nodes), self._usage, now, ahead
+        )
+        if request.closed_at is None:
+            wake(rounds.COLLECT, request.pk, queue=NETWORK)
+        return request, answers
+
+    def _unplaced(
+        self, facts: Facts, ensemble: Ensemble, nodes: tuple[str, ...], lines: list[Line], now: datetime
+    ) -> Unplaced:
+        deployment = self._deployment
+        if not facts.launching:
+            return Unplaced(nodes, tuple(lines))
+        executors = {spec.executor for spec in ensemble.allocations.values()}
+        only_executors = {one["check"] for one in lines} == {"executor"}
+        outage = only_executors and queue.may_be_back(deployment.orchestrator, executors, now)
+        would_wait = facts.queue_wanted or any(one.whole for one in facts.predecessors)
+        may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
+        if time_is_up(facts, now) or not (outage or may_wait):
+            lines = lines + one_machine_reasons(ensemble, nodes, lines)
+        return Unplaced(nodes, tuple(lines), may_wait, outage)

@@ -1,0 +1,113 @@
+"""Changes the wishes of instances in their rows: for a plan, for a person, or for the orchestrator of a job.
+
+The caller holds the lock of the deployment's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from django.db.models import QuerySet
+
+from deployments.allocation.rules.recovery import sharers
+from deployments.allocation.services.lifecycle import allocations_stop
+from deployments.allocation.services.recovery import START, attempt_again, attempt_end_ask
+from deployments.ensemble.document import allocation_document
+from deployments.ensemble.parts import with_environment
+from deployments.models import STOPPING, Allocation, Deployment
+from deployments.placement.services.commit import commit_again
+from deployments.remote.services.parts import environment_of, note_unkept, parts_tell
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.version.selectors import ensemble_in, wanted_in
+from deployments.volume.places import note_left_behind
+from node.models import Node
+from node.wake import node_queue, wake
+
+Status = Allocation.Status
+
+
+def prepare(rows: QuerySet[Allocation]) -> None:
+    """Let instances stand by, and wake the workers that prepare those of this site."""
+    rows.update(desired=Desired.STANDBY)
+    for key, node_id in rows.filter(node__site="").values_list("pk", "node_id"):
+        wake(START, key, queue=node_queue(node_id))
+
+
+def switch_over(deployment: Deployment, rows: QuerySet[Allocation], *, replacing: bool) -> None:
+    """Let instances run. `replacing`: some take the place of others, whose count of attempts they continue."""
+    for row in rows.filter(current=False).only("name", "attempt") if replacing else ():
+        before = deployment.allocations.filter(name=row.name).only("attempt").first()
+        if before is not None:
+            Allocation.objects.filter(pk=before.pk).update(current=False, desired=Desired.RETIRE)
+            Allocation.objects.filter(pk=row.pk).update(
+                replaces=before, attempt=max(row.attempt, before.attempt)
+            )
+    rows.update(desired=Desired.RUN, current=True)
+
+
+def give_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
+    """Give new instances of this site the addresses of the others, and note what they leave behind."""
+    ensemble = ensemble_in(deployment.version_id)
+    # Instances on one node find each other by name; those on several need each other's addresses.
+    if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
+        give_environment(rows.filter(node__site=""), environment_of(deployment))
+    if Node.known.count() > 1:
+        note_left_behind(
+            deployment, ensemble, {row.ensemble_node: row.node for row in rows.select_related("node")}
+        )
+        note_unkept(deployment, rows)
+
+
+def give_environment(rows: QuerySet[Allocation], values: Mapping[str, str]) -> None:
+    """Add variables to the environment of instances that have not started."""
+    for row in rows if values else ():
+        spec = with_environment(ensemble_in(row.version_id).allocations[row.name], values)
+        Allocation.objects.filter(pk=row.pk).update(spec=row.spec | allocation_document(spec))
+
+
+def resume(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:
+    """Ask for the next attempts of ended instances. Raise Refusal with every reason if a node here has no room."""
+    listed = list(rows.select_related("node"))
+    here = [row for row in listed if not row.node.site]
+    commit_again(deployment, here)
+    for row in listed:
+        if row.node.site:
+            Allocation.objects.filter(pk=row.pk).update(
+                status=Status.PENDING,
+                execution_id="",
+                reason="",
+                detail="",
+                health="",
+                early_ends=0,
+                ended_at=None,
+                leased=wanted_in(row.version_id)[row.name].leased_on_resume,
+            )
+        else:
+            row.early_ends = 0
+            attempt_again(row, row.desired_why, now, pause_s=0.0, scope=None)
+
+
+def stop(
+    deployment: Deployment, rows: QuerySet[Allocation], desired: Desired, why: str, now: datetime
+) -> None:
+    """Ask to stop or retire instances, on this site or another."""
+    allocations_stop(rows, desired, why)
+    parts_tell(deployment, set(rows.values_list("node__site", flat=True)), desired, now, rows)
+
+
+def again(deployment: Deployment, row: Allocation, why: str, now: datetime) -> None:
+    """Ask for the next attempt of an instance. The engine gives room to one that has ended."""
+    rows = Allocation.objects.filter(pk=row.pk)
+    if row.status in ALLOCATION_TERMINAL or row.node.site:
+        rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1, desired_why=why[:120])
+        if row.status not in ALLOCATION_TERMINAL:
+            parts_tell(deployment, {row.node.site}, Desired.RUN, now, rows)
+        return
+    attempt_end_ask(row, why)
+    # Instances that share its network lose that, and restart with it.
+    names = sharers(ensemble_in(deployment.version_id), [row.name])
+    for other in deployment.allocations.filter(~STOPPING, name__in=names, status=Status.RUNNING).defer(
+        "spec"
+    ):
+        attempt_end_ask(other, why)

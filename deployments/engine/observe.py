@@ -1,0 +1,243 @@
+"""Reads the facts of a deployment from its rows. The caller holds the lock of the deployment's row.
+
+Each start of an instance leads here, so the usual case costs one query. The others are made only where they can matter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from typing import Any, Final
+from uuid import UUID
+
+from django.db.models import Exists, OuterRef, Q
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.selectors import site_context
+from deployments import models
+from deployments.allocation.rules.failures import ENDED_THERE
+from deployments.allocation.rules.health import UNHEALTHY, UNREADY, Unwaited
+from deployments.allocation.services.health import unwaited
+from deployments.allocation.services.uptime import trouble_of
+from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Open, Part, Predecessor, Trouble
+from deployments.models import Deployment
+from deployments.queue.services.queue import right_lost
+from deployments.remote.rules.parts import refusal_lines
+from deployments.rules.states import (
+    ALLOCATION_TERMINAL,
+    UNFINISHED,
+    AllocationStatus,
+    Desired,
+    PartState,
+    Status,
+)
+from deployments.services.deadlines import not_restored, restarts
+from deployments.services.timeline import begun_at
+from deployments.version.selectors import wanted_in
+from node.capability.rules.preferences import GUEST_HOURS, is_guest, is_open
+from node.models import Node
+from node.peers.selectors.names import SiteNames
+from node.selectors import host_node
+
+MACHINE: Final = (
+    "node__name",
+    "node__site",
+    "node__lost_at",
+    "node__left_at",
+    f"node__preferences__{GUEST_HOURS}",
+)
+COLUMNS: Final = (
+    "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current",
+    "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
+    "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code",
+)  # fmt: skip
+
+
+def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> Facts:
+    """Return the facts of a deployment. `bidding` is what this transaction has learned of its bids."""
+    instances = tuple(_instances(deployment, now))
+    # A first round that has placed something here has left no part without instances.
+    may_have_parts = deployment.attempt > bool(instances) or any(one.site for one in instances)
+    parts = _parts(deployment, now) if may_have_parts and not deployment.site else {}
+    facts = Facts(
+        id=deployment.pk,
+        desired=Desired(deployment.desired),
+        failure=deployment.failure,
+        version=wanted_in(deployment.version_id),
+        instances=tuple(_as_known_there(one, parts) for one in instances) if parts else instances,
+        parts=parts,
+        job=_job(deployment) if deployment.site else None,
+        predecessors=_predecessors(deployment),
+        status=Status(deployment.status),
+        reason=deployment.reason,
+        reasons=tuple(deployment.reasons),
+        changed_at=deployment.updated_at,
+        begun_at=deployment.created_at,
+        deadline_at=deployment.deadline_at,
+        running_at=deployment.running_at,
+        ended=deployment.completed_at is not None,
+        round=deployment.attempt,
+        bidding=bidding,
+        queue_wanted=deployment.queue_wanted,
+        queued=deployment.queued_at is not None,
+        queue_until=deployment.queue_until,
+        forbidden=right_lost(deployment),
+        stalled=not_restored(deployment, now),
+        unwaited=unwaited(deployment) if any(map(_unready, instances)) else Unwaited(),
+        trouble=Trouble(*trouble_of(deployment)) if any(map(_troubled, instances)) else Trouble(),
+    )
+    if facts.launching and (
+        now > deployment.deadline_at or any(one.cause in ENDED_THERE for one in instances)
+    ):
+        begun = begun_at(deployment)
+        ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
+        facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
+    return _with_round(deployment, facts) if deployment.attempt and facts.missing else facts
+
+
+def _instances(deployment: Deployment, now: datetime) -> Iterator[Instance]:
+    replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
+    rows = (
+        deployment.instances.exclude(replaced)
+        .order_by("level", "pk")
+        .values_list(*COLUMNS, *MACHINE, named=True)
+    )
+    machines: dict[UUID, Machine] = {}
+    for row in rows:
+        if row.node_id not in machines:
+            machines[row.node_id] = _machine(deployment, row.node_id, row[len(COLUMNS) :], now)
+        wanted = wanted_in(row.version_id).get(row.name)
+        yield Instance(
+            key=row.id,
+            name=row.name,
+            node=row.ensemble_node,
+            machine=machines[row.node_id],
+            round=row.round,
+            hash=wanted.hash if wanted else "",
+            level=row.level,
+            awaited_to_end=row.awaited_to_end,
+            fenced=wanted is not None and wanted.fenced,
+            current=row.current,
+            desired=Desired(row.desired),
+            desired_attempt=row.desired_attempt,
+            leased=row.leased,
+            generation=row.generation,
+            status=AllocationStatus(row.status),
+            attempt=row.attempt,
+            begun=bool(row.execution_id),
+            prepared=row.prepared_at is not None,
+            health=row.health,
+            health_detail=row.health_detail,
+            early_ends=row.early_ends,
+            progress=row.progress,
+            cause=row.reason,
+            detail=row.detail,
+            exit_code=row.exit_code,
+        )
+
+
+def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
+    name, site, lost_at, left_at, hours = columns
+    if site:
+        return Machine(id=key, name=name, site=site)
+    if lost_at or left_at:
+        # The lock keeps the node from coming back, and continuing its instances, while this step writes them off.
+        locked = Node.objects.select_for_update(no_key=True).filter(pk=key)
+        lost_at, left_at = locked.values_list("lost_at", "left_at").get()
+    return Machine(
+        id=key,
+        name=name,
+        lost_at=lost_at,
+        offline=left_at is not None
+        and key != host_node().pk,  # a host node that starts stops its instances itself
+        reclaimed=bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did),
+    )
+
+
+def _as_known_there(instance: Instance, parts: Mapping[str, Part]) -> Instance:
+    """A site that cannot change a part cannot prepare one either: its commit is all that it gives beforehand."""
+    whole = instance.site and parts[instance.site].whole
+    return replace(instance, prepared=instance.desired is Desired.STANDBY) if whole else instance
+
+
+def _unready(instance: Instance) -> bool:
+    return instance.status is AllocationStatus.RUNNING and instance.health in UNREADY
+
+
+def _troubled(instance: Instance) -> bool:
+    return (
+        bool(instance.early_ends)
+        or instance.health == UNHEALTHY
+        or instance.status is AllocationStatus.FAILED
+    )
+
+
+def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
+    names = SiteNames()
+    return {
+        row.site: Part(
+            site=row.site,
+            name=(name := names.name(row.site)),
+            whole=row.whole,
+            state=PartState(row.state),
+            generation=row.generation,
+            observed_generation=row.observed_generation,
+            heard_at=row.heard_at,
+            lost_at=row.lost_at,
+            stop_asked_at=row.stop_asked_at,
+            tries=row.tries,
+            trouble=row.trouble,
+            refusal=str(row.problem.get("detail", "")),
+            refusal_lines=refusal_lines(row.problem, name),
+            abandoned=_abandoned(deployment, row, name, now) if row.lost_at else "",
+        )
+        for row in deployment.parts.order_by("pk")
+    }
+
+
+def _abandoned(deployment: Deployment, part: models.Part, name: str, now: datetime) -> str:
+    if part.problem.get("parted"):
+        return str(part.problem["parted"])
+    if part.site in site_context().ended:
+        return f"this site has ended its agreement with {name}"
+    if restarts(deployment.orchestrator_id, part.heard_at, NUMBERS.restore_running_s, now).exists():
+        return f"{name} has been silent since {part.heard_at:%Y-%m-%d %H:%M} UTC"
+    return ""
+
+
+def _job(deployment: Deployment) -> Job:
+    row = models.Job.objects.get(pk=deployment.pk)
+    parted = row.site in site_context().ended
+    return Job(
+        whole=row.whole,
+        confirmed_at=row.confirmed_at,
+        lease_s=row.lease_s,
+        committed_until=row.committed_until,
+        parted=f"this site has ended its agreement with {deployment.owner}" if parted else "",
+    )
+
+
+def _predecessors(deployment: Deployment) -> tuple[Predecessor, ...]:
+    if not deployment.predecessors:
+        return ()
+    whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)
+    rows = Deployment.objects.filter(pk__in=deployment.predecessors, status__in=UNFINISHED).order_by(
+        "created_at"
+    )
+    return tuple(
+        Predecessor(id=key, name=name, stopping=desired == Desired.STOP, whole=has_whole)
+        for key, name, desired, has_whole in rows.values_list("pk", "name", "desired", Exists(whole))
+    )
+
+
+def _with_round(deployment: Deployment, facts: Facts) -> Facts:
+    """Return the facts with the time of the last bid request, and whether its round is open."""
+    last = (
+        deployment.bid_requests.order_by("-created_at").values_list("created_at", "round", "decided").first()
+    )
+    if last is None:
+        return facts
+    asked_at, number, decided = last
+    is_open_round = number == deployment.attempt and not decided
+    return replace(facts, asked_at=asked_at, bidding=facts.bidding or (Open() if is_open_round else None))

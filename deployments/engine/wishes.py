@@ -1,0 +1,191 @@
+"""What people ask for: stop, restart or start an allocation, and start an ended deployment again.
+
+Each writes a wish, on this site whoever runs the allocation. The engine does the rest.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime, timedelta
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.recovery import START
+from deployments.engine import instances
+from deployments.engine.advance import advance_without_bids
+from deployments.models import Allocation, Deployment
+from deployments.quota.services import demand_in, enforce
+from deployments.rules import states
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.services import timeline
+from deployments.services.submit import deadline_seconds, refuse_unready
+from deployments.services.timeline import announce, record
+from deployments.services.unconfirmed_ends import unreached
+from deployments.version.selectors import ensemble_in
+from deployments.volume.services import refuse_second_writer
+from deployments.volume.told import volumes_told
+from node.wake import node_queue, wake
+
+Status = Allocation.Status
+
+
+def allocation_stop_ask(allocation: Allocation, *, actor: str, name: str) -> None:
+    """Ask for the end of an allocation. It frees its resources, and recovery does not restart it."""
+    with _wishing(allocation) as (deployment, row):
+        _refuse_ended(deployment, row)
+        rows = Allocation.objects.filter(pk=row.pk)
+        instances.stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
+        record(deployment, "allocation", f"{name} asked to stop {row}"[:160], allocation=row, actor=actor)
+
+
+def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> None:
+    """Ask for another attempt. A running allocation is stopped first; one that waits for its restart starts at once.
+
+    One that has ended starts again.
+    """
+    if Allocation.objects.filter(pk=allocation.pk, status__in=ALLOCATION_TERMINAL).exists():
+        allocation_start_ask(allocation, actor=actor, name=name)
+        return
+    with _wishing(allocation) as (deployment, row):
+        _refuse_ended(deployment, row)
+        if row.status == Status.PENDING and not row.node.site:
+            Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
+            wake(START, row.pk, queue=node_queue(row.node_id))
+        else:
+            instances.again(deployment, row, f"asked for by {name}", timezone.now())
+        record(deployment, "allocation", f"{name} asked to restart {row}"[:160], allocation=row, actor=actor)
+
+
+def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> None:
+    """Start an allocation that has ended; one that runs, or waits for its start, is left alone.
+
+    It keeps its name, volumes and ports. If its deployment has ended, that runs again, too.
+    """
+    found = Allocation.objects.select_related("deployment").get(pk=allocation.pk)
+    if found.status not in ALLOCATION_TERMINAL:
+        return
+    if found.deployment.status in states.TERMINAL and not found.deployment.site:
+        deployment_start(found.deployment_id, [found.pk], actor=actor, name=name, now=timezone.now())
+        return
+    with _wishing(allocation) as (deployment, row):
+        if row.status in ALLOCATION_TERMINAL and row.desired != Desired.RETIRE:
+            record(deployment, "allocation", f"{name} started {row} again"[:160], allocation=row, actor=actor)
+            instances.again(deployment, row, f"started by {name}", timezone.now())
+
+
+@contextmanager
+def _wishing(allocation: Allocation) -> Iterator[tuple[Deployment, Allocation]]:
+    """Lock the deployment of an allocation for a wish, and let the engine follow that in the same transaction."""
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).get(pk=allocation.deployment_id)
+        if not deployment.launched or deployment.stopping:
+            raise Refusal(
+                "deployment_not_running",
+                f"{deployment.name} is {deployment.status}: single allocations can be changed only while it is Running",
+                status=409,
+                hint="wait until the deployment is Running, or shut it down",
+            )
+        row = Allocation.objects.select_related("node").get(pk=allocation.pk)
+        yield deployment, row
+        announce(deployment, [row.node_id])
+        advance_without_bids(deployment)
+
+
+def _refuse_ended(deployment: Deployment, row: Allocation) -> None:
+    ended = row.status in ALLOCATION_TERMINAL
+    if ended or row.desired in states.UNWANTED:
+        raise Refusal(
+            "allocation_not_running",
+            f"{row} is {row.status}{'' if ended else ': it is being stopped'}",
+            status=409,
+            hint=f"{DMS} start {deployment.pk[:8]} {row} starts it again once it has ended",
+        )
+
+
+def deployment_start(
+    pk: str,
+    chosen: Sequence[str] = (),
+    *,
+    actor: str,
+    name: str,
+    now: datetime,
+    deadline_s: float | None = None,
+) -> list[str]:
+    """Start an ended deployment again; return the names of the allocations that start.
+
+    `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
+    """
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
+        _refuse_start(deployment)
+        owner, ensemble = deployment.owner, ensemble_in(deployment.version_id)
+        refuse_unready(owner, deployment.orchestrator, ensemble)
+        refuse_second_writer(owner, deployment.name, ensemble)
+        enforce(owner, demand_in(deployment), without=pk, running_time_s=ensemble.max_runtime_s or None)
+        rows = list(deployment.allocations.select_related("node"))
+        unfinished = [row for row in rows if row.status != Status.COMPLETED]
+        starting = [row for row in rows if row.pk in chosen] if chosen else unfinished or rows
+        reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
+        deployment.attempt += 1  # what has run before belongs to no round of this launch
+        deployment.queue_until = (
+            now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
+        )
+        if not {row.pk for row in unfinished} <= {row.pk for row in starting}:
+            deployment.running_at = now  # the others stay as they ended, so this is no launch
+        deployment.save(update_fields=["attempt", "queue_until", "running_at"])
+        record(deployment, timeline.START, f"{name} started it again", actor=actor)
+        for volume in volumes_told(owner, ensemble, deployment.name):
+            if not volume.exists:
+                record(deployment, "notice", volume.sentence)
+        for row in starting:
+            if row.desired != Desired.RETIRE:
+                instances.again(deployment, row, f"started by {name}", now)
+        advance_without_bids(deployment)
+    return sorted(map(str, starting)) or sorted(ensemble.allocations)
+
+
+def reopen(deployment: Deployment, deadline_at: datetime) -> None:
+    """Wish that an ended deployment runs, and forget its end. The engine's next step derives its status."""
+    values: dict[str, object] = {
+        "desired": Desired.RUN,
+        "failure": "",
+        "outcome": "",
+        "reason": "",
+        "reasons": [],
+        "predecessors": [],
+        "completed_at": None,
+        "running_at": None,
+        "deadline_at": deadline_at,
+    }
+    for name, value in values.items():
+        setattr(deployment, name, value)
+    deployment.save(update_fields=list(values))
+
+
+def _refuse_start(deployment: Deployment) -> None:
+    if deployment.site:
+        raise Refusal(
+            "not_orchestrator",
+            f"{deployment.name} is a part of a deployment of another site, which alone can start it again",
+            status=409,
+            hint="start it at the site that it was submitted to",
+        )
+    if deployment.status not in states.TERMINAL or deployment.delete_wanted:
+        raise Refusal(
+            "deployment_not_ended",
+            f"{deployment.name} is {deployment.status}",
+            status=409,
+            hint="wait until it has ended" if deployment.stopping else "name an allocation that has ended",
+        )
+    if names := unreached(deployment):
+        raise Refusal(
+            "end_unconfirmed",
+            f"{', '.join(names)} could not be told yet to stop, and may still run a part of {deployment.name}",
+            status=409,
+            hint="wait until its outcome is no longer unconfirmed, or deploy the ensemble again",
+        )

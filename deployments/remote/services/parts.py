@@ -1,0 +1,141 @@
+"""The orchestrator's rows of parts: each changed wish raises a generation, and wakes the worker that tells the site.
+
+The caller holds the lock of the deployment's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from datetime import datetime
+from uuid import UUID
+
+from django.db.models import F, Q, QuerySet
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.bids.services.bid_terms import hosts_of
+from deployments.bids.services.rounds import changes_parts
+from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
+from deployments.ensemble.parts import addresses_of
+from deployments.models import Allocation, Bid, Deployment, Part
+from deployments.remote.rules.parts import begins, state_when_told
+from deployments.rules.states import Desired, PartState
+from deployments.services.timeline import record
+from node.models import Node, Peer
+from node.peers.selectors.names import site_name
+from node.wake import NETWORK, wake
+from node.workers.claims import unclaimed
+
+STEP = "workers.tasks.sites.step"
+WISH = ("epoch", "whole", "state", "generation", "observed_generation", "next_at")
+SILENCE = ("heard_at", "lost_at", "stop_asked_at", "tries", "problem")
+
+
+def parts_open(
+    deployment: Deployment, winners: Mapping[str, Bid], rows: Sequence[Allocation], now: datetime
+) -> None:
+    """Have the sites of the winning bids commit the new instances `rows`.
+
+    Raise Refusal if one of them has a part already, and cannot change it.
+    """
+    sites = {bid.node.site: bid for bid in winners.values()}
+    for site, bid in sites.items():
+        begun = {"epoch": deployment.attempt, "whole": not changes_parts(site)}
+        part, new = Part.objects.get_or_create(deployment=deployment, site=site, defaults=begun)
+        if not new and part.whole and begun["whole"]:
+            if part.state != PartState.ENDED:
+                raise Refusal("part_is_whole", f"{site_name(site)} cannot take a second part", status=409)
+            Part.objects.filter(pk=part.pk).update(**begun)
+        there = Allocation.objects.filter(pk__in=[row.pk for row in rows if row.node.site == site])
+        there.update(host=str(bid.bid["V1"].get("PubAddress") or "")[:255])
+        parts_tell(deployment, [site], Desired.HOLD, now, there)
+
+
+def parts_tell(
+    deployment: Deployment,
+    sites: Collection[str],
+    desired: Desired,
+    now: datetime,
+    rows: QuerySet[Allocation] | None = None,
+) -> None:
+    """Raise the generation of these sites' parts. `rows` are the instances whose wish has become `desired`."""
+    for part in deployment.parts.filter(site__in=set(sites) - {""}):
+        state = PartState(part.state)
+        if begins(state, desired):
+            part.heard_at, part.lost_at, part.stop_asked_at, part.tries, part.problem = now, None, None, 0, {}
+        part.state, part.next_at = state_when_told(state, desired), now
+        part.generation += 1
+        part.whole = part.whole and not changes_parts(part.site)
+        if part.whole and part.state == PartState.ENDED:
+            part.observed_generation = part.generation  # it has let everything go
+        part.save(update_fields=[*WISH, *SILENCE])
+        if rows is not None:
+            rows.filter(node__site=part.site).update(generation=part.generation)
+        part_wake(part)
+
+
+def part_release(deployment: Deployment, site: str, now: datetime) -> None:
+    """Begin to end a part; a worker tells its site until that has answered."""
+    part = deployment.parts.get(site=site)
+    Part.objects.filter(pk=part.pk).update(
+        state=PartState.REVERTING,
+        generation=part.generation + 1,
+        stop_asked_at=now,
+        next_at=now,
+        tries=max(1, part.tries) if part.lost_at else 0,
+    )
+    part_wake(part)
+
+
+def part_wake(part: Part) -> None:
+    """Wake a worker for the part."""
+    wake(STEP, part.pk, queue=NETWORK)
+
+
+def parts_ask_end(deployment: Deployment) -> None:
+    """Try again now to reach the sites that have not confirmed their stop."""
+    rows = deployment.parts.filter(state=PartState.REVERTING)
+    rows.update(next_at=timezone.now())
+    for part in rows:
+        part_wake(part)
+
+
+def parts_due(now: datetime) -> QuerySet[Part, int]:
+    """Return the parts with a message that is due, the longest waiting first."""
+    done = Q(state=PartState.ENDED, observed_generation__gte=F("generation"))
+    rows = Part.objects.filter(unclaimed(now), next_at__lte=now).exclude(done)
+    return rows.order_by("next_at").values_list("pk", flat=True)[:1000]
+
+
+def instances_of(part: Part) -> QuerySet[Allocation]:
+    """Return the instances of a part, also the replaced ones."""
+    return Allocation.objects.filter(deployment=part.deployment_id, node__site=part.site)
+
+
+def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
+    """Say on the timeline if a site of an earlier release runs containers that should keep their files."""
+    names: dict[str, list[str]] = {}
+    for name, site, params in rows.exclude(node__site="").values_list(
+        "name", "node__site", "spec__execution__params"
+    ):
+        if KEEPING & params.keys():
+            names.setdefault(site, []).append(name)
+    for peer in Peer.objects.filter(did__in=list(names)):
+        if not peer.reaches(KEEPING_SINCE):
+            lost = f"a restart of {', '.join(names[peer.did])} loses all files that are not in a named volume"
+            record(deployment, "notice", f"{peer} runs a release before {KEEPING_SINCE}: {lost}")
+
+
+def environment_of(deployment: Deployment) -> dict[str, str]:
+    """Return the environment variables with the addresses of all allocations' public ports."""
+    placed = deployment.allocations.exclude(ports=[]).exclude(desired=Desired.RETIRE)
+    rows = list(placed.values_list("name", "ports", "node_id", "host"))
+    own = own_hosts(node_id for _, _, node_id, _ in rows)
+    hosts = {name: own.get(node_id, host) for name, _, node_id, host in rows}
+    return addresses_of({name: ports for name, ports, _, _ in rows}, hosts)
+
+
+def own_hosts(nodes: Iterable[UUID]) -> Mapping[UUID, str]:
+    """Return the host of the public ports for those of `nodes` that belong to this site."""
+    keys = set(nodes)
+    return hosts_of(Node.objects.filter(pk__in=keys)) if keys else {}

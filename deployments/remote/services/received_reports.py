@@ -1,0 +1,198 @@
+"""The orchestrator copies the reports of providers into the facts of its instances.
+
+Each report has the complete state, so only the newest one matters; others may be lost or arrive out of order. The
+caller holds the lock of the deployment's row.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from django.db.models import QuerySet
+
+from deployments.allocation.rules.failures import LEASE_OVER, REFUSED, STOPPED_THERE, failed
+from deployments.allocation.rules.health import HEALTHY, NONE
+from deployments.allocation.services.lifecycle import allocations_write_off
+from deployments.models import Allocation, Deployment, Part
+from deployments.nodes.services.loss import note_node_back, note_node_lost
+from deployments.placement.services.commit import ports_given
+from deployments.remote.messages import JobState
+from deployments.remote.rules.parts import state_when_confirmed
+from deployments.remote.rules.reports import InstanceReport, Observed
+from deployments.remote.services.leases import Lease
+from deployments.remote.services.parts import instances_of, part_wake
+from deployments.remote.volume.services import volumes_mounted_there
+from deployments.rules import states
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
+from deployments.services.timeline import announce, record
+from deployments.version.selectors import ensemble_in
+from node.models import Node
+from node.peers.selectors.names import site_name
+from node.volume.people import COMPARE
+from node.wake import NETWORK, wake
+
+Status = Allocation.Status
+# The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
+KEEP_LOG = "workers.tasks.streams.keep_log"
+
+
+def unreconciled(deployment: Deployment) -> None:
+    """Note that the engine has new facts to look at, so that a sweep finds them if its wake-up is lost."""
+    if not deployment.unreconciled:
+        deployment.unreconciled = True
+        Deployment.objects.filter(pk=deployment.pk).update(unreconciled=True)
+
+
+def part_heard(part: Part, now: datetime) -> None:
+    """Note that the site of a part is there. If it has something to be told, that is due now."""
+    if part.lost_at is not None:
+        record(part.deployment, "recovery", f"{site_name(part.site)} reports again", site=part.site)
+        announce(part.deployment)
+    waits = part.behind or part.state == PartState.REVERTING
+    if waits and (part.tries or part.lost_at):
+        part_wake(part)
+    part.heard_at, part.lost_at, part.tries, part.trouble = now, None, 0, ""
+    part.next_at = now if waits else Lease.of(part).asked_next(now)
+    part.save(update_fields=["heard_at", "lost_at", "tries", "trouble", "next_at"])
+
+
+def report_take(part: Part, report: JobState, now: datetime) -> None:
+    """Copy a report into the rows of this site, unless a newer one is known."""
+    if report.sequence > part.sequence:
+        _take_generation(part, report)
+        _take_instances(part, report, now)
+    part_heard(part, now)
+
+
+def _take_generation(part: Part, report: JobState) -> None:
+    part.sequence = report.sequence
+    if report.generation is not None and report.generation > part.generation:
+        # This site was restored from a backup, and counts on from there.
+        part.generation = report.generation + 1
+    elif report.generation is not None and report.generation != part.observed_generation:
+        part.observed_generation = report.generation
+        unreconciled(part.deployment)
+        if not part.behind:
+            part.state = state_when_confirmed(PartState(part.state))
+    part.save(update_fields=["sequence", "generation", "observed_generation", "state"])
+
+
+def _take_instances(part: Part, report: JobState, now: datetime) -> None:
+    unended = instances_of(part).exclude(status__in=ALLOCATION_TERMINAL) | instances_of(part).filter(
+        reason=UNCONFIRMED
+    )
+    rows = {(row.name, row.round): row for row in unended.select_related("node").defer("spec")}
+    started, changed, ended = [], False, False
+    for one in map(InstanceReport.parse, report.allocations):
+        row = rows.pop((one.name, part.epoch if one.round is None else one.round), None)
+        if row is None or not _may_tell(part, row, one.observed):
+            continue
+        _node_reported(row.node, one.node_lost, now)
+        before = row.started_at, row.ended_at
+        changed |= _taken(part.deployment, row, _as_known_here(row, one, report, now))
+        if one.round is not None and row.status not in ALLOCATION_TERMINAL:
+            changed |= _ports_taken(row, one, now)
+        started += [row] if row.started_at not in (None, before[0]) else []
+        ended |= row.ended_at != before[1]
+    reached = -1 if report.generation is None else report.generation
+    if absent := [row.pk for row in rows.values() if row.generation <= reached]:
+        gone(Allocation.objects.filter(pk__in=absent), now)
+        changed = True
+    if started or ended:
+        volumes_mounted_there(started, now)
+        wake(COMPARE, part.site, queue=NETWORK)
+    if changed:
+        unreconciled(part.deployment)
+        announce(part.deployment)
+
+
+def gone(rows: QuerySet[Allocation], now: datetime) -> None:
+    """Write off instances that their site does not have. One that was to start there may get another place."""
+    rows.filter(status=Status.PENDING).update(leased=True)
+    allocations_write_off(rows.filter(desired__in=states.UNWANTED), "stopped", "stopped", now)
+    allocations_write_off(rows, STOPPED_THERE, "its site no longer has it", now)
+
+
+def _may_tell(part: Part, row: Allocation, observed: Observed) -> bool:
+    """Say whether a report can change the row. An earlier end does not end an attempt that has just been asked for."""
+    if row.reason == UNCONFIRMED:
+        return observed.ended
+    unseen = row.generation > part.observed_generation and row.desired_attempt > observed.attempt
+    return not observed.ended or not (
+        unseen or (row.status == Status.PENDING and observed.attempt < row.attempt)
+    )
+
+
+def _as_known_here(row: Allocation, one: InstanceReport, report: JobState, now: datetime) -> Observed:
+    """Return the reported facts. What the provider has stopped without being asked counts as failed."""
+    observed = replace(one.observed, status=one.observed.status or row.status)
+    if not one.tells_up and observed.status == Status.RUNNING and observed.health in (NONE, HEALTHY):
+        return replace(observed, up_at=row.up_at or now)
+    stopped = observed.status in (Status.TERMINATED, Status.STOPPED)
+    if row.desired in states.UNWANTED or not (
+        stopped or (one.given_back and observed.status == Status.FAILED)
+    ):
+        return observed
+    if one.round is None and report.status == states.SHUTTING_DOWN:
+        # A part that ends as a whole is lost only when all of it has ended.
+        return replace(observed, status=row.status, reason=row.reason, ended_at=None)
+    why = one.given_back or report.reason or observed.detail or "stopped by its provider"
+    cause = LEASE_OVER if one.given_back or report.lease_over else STOPPED_THERE
+    return replace(observed, status=Status.FAILED, reason=cause, detail=why.replace("\x00", "")[:4000])
+
+
+def _node_reported(node: Node, lost: bool, now: datetime) -> None:
+    """Note that the provider has lost one of its nodes or has it back; in between, the state of its part is unknown."""
+    known = Node.known.filter(pk=node.pk, lost_at__isnull=lost).exclude(site="")
+    if lost != (node.lost_at is not None) and known.update(lost_at=now if lost else None):
+        (note_node_lost if lost else note_node_back)(node)
+
+
+def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
+    values = observed.columns()
+    if all(getattr(row, name) == value for name, value in values.items()):
+        return False
+    before = row.status, row.attempt
+    Allocation.objects.filter(pk=row.pk).update(
+        **values, **({"desired_attempt": 0} if observed.ended else {})
+    )
+    for name, value in values.items():
+        setattr(row, name, value)
+    if row.status != before[0] and observed.ended:
+        wake(KEEP_LOG, row.pk, queue=NETWORK)
+    if (row.status, row.attempt) != before:
+        data = {"status": row.status, "cause": row.reason, "exit_code": row.exit_code}
+        record(deployment, "allocation", _sentence(row), allocation=row, actor="", **data)
+    return True
+
+
+def _ports_taken(row: Allocation, one: InstanceReport, now: datetime) -> bool:
+    """Store the ports that the site has given. A commit with others than the ensemble asks for is not kept."""
+    rows = Allocation.objects.filter(pk=row.pk)
+    try:
+        ports, host = ports_of(row, one.ports), one.host or row.host
+    except (LookupError, ValueError):
+        if row.desired == Desired.HOLD:
+            allocations_write_off(rows, REFUSED, "its answer cannot be used: the ports do not match", now)
+        return row.desired == Desired.HOLD
+    return (ports, host) != (row.ports, row.host) and bool(rows.update(ports=ports, host=host))
+
+
+def ports_of(row: Allocation, public: Iterable[int]) -> list[dict[str, Any]]:
+    """Return the ports of an instance with these public numbers; raise LookupError or ValueError if they do not fit."""
+    return ports_given(ensemble_in(row.version_id).nodes[row.ensemble_node], row.name, public)
+
+
+def _sentence(row: Allocation) -> str:
+    where = f" on {row.node.name}"
+    if row.status == Status.RUNNING:
+        return f"{row} started{where}" + (f" (attempt {row.attempt})" if row.attempt > 1 else "")
+    if row.status == Status.FAILED:
+        return failed(f"{row}{where}", row.reason, row.detail)
+    if row.status == Status.PENDING:
+        return f"{row}{where}: {row.progress or 'waits'}"
+    return f"{row} {row.status}{where}"

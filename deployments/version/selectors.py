@@ -1,0 +1,25 @@
+"""Reads versions. A version never changes, so the last ones are kept, parsed. Callers must not change them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from uuid import UUID
+
+from deployments.ensemble.model import Ensemble
+from deployments.rules.versions import Wanted, outline
+from deployments.version.models import Version
+
+KEPT = 128
+
+
+@lru_cache(maxsize=KEPT)
+def ensemble_in(version_id: UUID) -> Ensemble:
+    """Return the ensemble of a version."""
+    return Ensemble.from_document(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
+
+
+@lru_cache(maxsize=KEPT)
+def wanted_in(version_id: UUID) -> Mapping[str, Wanted]:
+    """Return the allocations of a version, by name."""
+    return outline(ensemble_in(version_id))
