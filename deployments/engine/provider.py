@@ -29,6 +29,7 @@ from deployments.models import Allocation, Deployment, Job
 from deployments.placement.services.commit import commit_placement, promise_again
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
+from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.remote.services import jobs
 from deployments.remote.volume.selectors import demand_stored
 from deployments.rules import states
@@ -38,8 +39,6 @@ from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
 from deployments.version.services import version_add, version_create
 from node.models import Node
-
-ORDER = tuple(Desired)
 
 
 def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deployment:
@@ -243,17 +242,10 @@ def _take_wishes(
     changes: dict[Desired, list[str]] = {}
     again: list[Allocation] = []
     for key, row in rows.items():
-        wish = wishes.get(key)
-        desired = wish.desired if wish else Desired.RETIRE
-        live = row.status not in ALLOCATION_TERMINAL
-        if ORDER.index(desired) > ORDER.index(Desired(row.desired)) and (live or wish is None):
+        wish, had = wishes.get(key), Desired(row.desired)
+        if desired := wish_taken(had, row.status, wish.desired if wish else None):
             changes.setdefault(desired, []).append(row.pk)
-        elif (
-            wish
-            and desired is Desired.RUN
-            and wish.desired_attempt > row.attempt
-            and row.desired != Desired.RETIRE
-        ):
+        elif wish and starts_again(had, row.attempt, wish.desired, wish.desired_attempt):
             again.append(row)
         if wish and wish.leased != row.leased:
             Allocation.objects.filter(pk=row.pk).update(leased=wish.leased)

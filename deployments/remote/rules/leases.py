@@ -7,7 +7,9 @@ gets no further lease, and counts as lost once its last lease, and the time to s
 
 from __future__ import annotations
 
-from datetime import timedelta
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 
@@ -21,3 +23,46 @@ def patience(*, starts: bool) -> timedelta:
     While it `starts` something, requests give it a lease too, and it may have got one long after its last answer.
     """
     return LATE if starts else SILENT
+
+
+@dataclass(frozen=True, slots=True)
+class Leased:
+    """A live instance with a lease."""
+
+    redeploys: bool  # it keeps its lease for ever, not only until it has started
+    wanted: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Lease:
+    """The lease that the orchestrator's messages give to a part."""
+
+    leased: Sequence[Leased]
+    whole: bool
+    heard_at: datetime
+    length_s: float
+
+    @property
+    def seconds(self) -> float:
+        """For how long the site may run leased instances without hearing from this one.
+
+        A site that cannot change a part knows no leased instances; 0 tells it that its job has none.
+        """
+        return self.length_s if self.leased or not self.whole else 0.0
+
+    def given_up(self, now: datetime) -> bool:
+        """Say whether the site gets no further lease until it is heard of: its instances will move."""
+        return any(one.wanted for one in self.leased) and self.heard_at < now - SILENT
+
+    def asked(self, now: datetime) -> float | None:
+        """Return the lease that a request for the job's state gives; None if it gives none.
+
+        What is redeployed counts as lost before such a lease would end, so only answers to reports renew its lease.
+        """
+        redeploys = any(one.redeploys for one in self.leased)
+        return None if redeploys or self.given_up(now) else self.seconds
+
+    def asked_next(self, now: datetime) -> datetime:
+        """Return when to ask the site for its job's state if it does not report: often enough to renew the lease."""
+        starts = any(not one.redeploys for one in self.leased)
+        return now + timedelta(seconds=NUMBERS.job_lease_s / 3 if starts else NUMBERS.share_poll_s)

@@ -18,7 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
 from deployments.remote.services.grants import ensemble_path
-from deployments.remote.services.leases import Lease
+from deployments.remote.services.leases import lease_of
 from node.models import Peer
 from node.peers.selectors.names import site_name
 from node.peers.services.sending import ask, of_peer
@@ -45,13 +45,13 @@ def parts_hold(seconds: float) -> None:
 
 def _leased() -> Iterator[Part]:
     for part in Part.objects.filter(state=Part.State.ALLOCATED):
-        if Lease.of(part).leased:
+        if lease_of(part).leased:
             yield part
 
 
 def _told(part: Part) -> tuple[Part, bool]:
     peer = Peer.objects.filter(did=part.site).first()
-    question = {"Epoch": part.epoch, "LeaseSeconds": Lease.of(part).seconds}
+    question = {"Epoch": part.epoch, "LeaseSeconds": lease_of(part).seconds}
     try:
         if peer is None:
             return part, False

@@ -7,22 +7,21 @@ caller holds the lock of the deployment's row.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
 from django.db.models import QuerySet
 
-from deployments.allocation.rules.failures import LEASE_OVER, REFUSED, STOPPED_THERE, failed
-from deployments.allocation.rules.health import HEALTHY, NONE
+from deployments.allocation.rules.failures import REFUSED, STOPPED_THERE, failed
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
 from deployments.nodes.services.loss import note_node_back, note_node_lost
 from deployments.placement.services.commit import ports_given
 from deployments.remote.messages import JobState
+from deployments.remote.rules.believing import JobReport, Known, believed
 from deployments.remote.rules.parts import state_when_confirmed
 from deployments.remote.rules.reports import InstanceReport, Observed
-from deployments.remote.services.leases import Lease
+from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
 from deployments.remote.volume.services import volumes_mounted_there
 from deployments.rules import states
@@ -56,7 +55,7 @@ def part_heard(part: Part, now: datetime) -> None:
     if waits and (part.tries or part.lost_at):
         part_wake(part)
     part.heard_at, part.lost_at, part.tries, part.trouble = now, None, 0, ""
-    part.next_at = now if waits else Lease.of(part).asked_next(now)
+    part.next_at = now if waits else lease_of(part).asked_next(now)
     part.save(update_fields=["heard_at", "lost_at", "tries", "trouble", "next_at"])
 
 
@@ -87,13 +86,14 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
     )
     rows = {(row.name, row.round): row for row in unended.select_related("node").defer("spec")}
     started, changed, ended = [], False, False
+    job = JobReport(report.status, report.reason, report.lease_over)
     for one in map(InstanceReport.parse, report.allocations):
         row = rows.pop((one.name, part.epoch if one.round is None else one.round), None)
-        if row is None or not _may_tell(part, row, one.observed):
+        if row is None or (observed := believed(_known(part, row), one, job, now)) is None:
             continue
         _node_reported(row.node, one.node_lost, now)
         before = row.started_at, row.ended_at
-        changed |= _taken(part.deployment, row, _as_known_here(row, one, report, now))
+        changed |= _taken(part.deployment, row, observed)
         if one.round is not None and row.status not in ALLOCATION_TERMINAL:
             changed |= _ports_taken(row, one, now)
         started += [row] if row.started_at not in (None, before[0]) else []
@@ -117,32 +117,16 @@ def gone(rows: QuerySet[Allocation], now: datetime) -> None:
     allocations_write_off(rows, STOPPED_THERE, "its site no longer has it", now)
 
 
-def _may_tell(part: Part, row: Allocation, observed: Observed) -> bool:
-    """Say whether a report can change the row. An earlier end does not end an attempt that has just been asked for."""
-    if row.reason == UNCONFIRMED:
-        return observed.ended
-    unseen = row.generation > part.observed_generation and row.desired_attempt > observed.attempt
-    return not observed.ended or not (
-        unseen or (row.status == Status.PENDING and observed.attempt < row.attempt)
+def _known(part: Part, row: Allocation) -> Known:
+    return Known(
+        desired=Desired(row.desired),
+        desired_attempt=row.desired_attempt,
+        confirmed=row.generation <= part.observed_generation,
+        status=row.status,
+        attempt=row.attempt,
+        reason=row.reason,
+        up_at=row.up_at,
     )
-
-
-def _as_known_here(row: Allocation, one: InstanceReport, report: JobState, now: datetime) -> Observed:
-    """Return the reported facts. What the provider has stopped without being asked counts as failed."""
-    observed = replace(one.observed, status=one.observed.status or row.status)
-    if not one.tells_up and observed.status == Status.RUNNING and observed.health in (NONE, HEALTHY):
-        return replace(observed, up_at=row.up_at or now)
-    stopped = observed.status in (Status.TERMINATED, Status.STOPPED)
-    if row.desired in states.UNWANTED or not (
-        stopped or (one.given_back and observed.status == Status.FAILED)
-    ):
-        return observed
-    if one.round is None and report.status == states.SHUTTING_DOWN:
-        # A part that ends as a whole is lost only when all of it has ended.
-        return replace(observed, status=row.status, reason=row.reason, ended_at=None)
-    why = one.given_back or report.reason or observed.detail or "stopped by its provider"
-    cause = LEASE_OVER if one.given_back or report.lease_over else STOPPED_THERE
-    return replace(observed, status=Status.FAILED, reason=cause, detail=why.replace("\x00", "")[:4000])
 
 
 def _node_reported(node: Node, lost: bool, now: datetime) -> None:

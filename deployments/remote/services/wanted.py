@@ -15,8 +15,10 @@ from deployments.ensemble.parts import for_release, part_of
 from deployments.models import Allocation, Part
 from deployments.placement.services.commit import deadline_of
 from deployments.remote.messages import WantedInstance
+from deployments.remote.rules.leases import Lease
+from deployments.remote.rules.wishes import wish_sent
 from deployments.remote.services.grants import ensemble_path
-from deployments.remote.services.leases import Lease
+from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import environment_of, instances_of
 from deployments.remote.services.routing import path_at
 from deployments.remote.volume.selectors import as_stored
@@ -43,7 +45,7 @@ class Message:
 def message_due(part: Part, now: datetime) -> Message | None:
     """Return the message to send now, None if there is none."""
     common = {"EnsembleID": part.deployment_id, "Epoch": part.epoch}
-    lease = Lease.of(part)
+    lease = lease_of(part)
     if part.state in (PartState.REVERTING, PartState.ENDED):
         if part.next_at > now or (part.state == PartState.ENDED and not part.behind):
             return None
@@ -70,7 +72,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Message:
             name=row.name,
             round=row.round,
             peer=row.node.peer_id,
-            desired=Desired.STOP if row.status in ALLOCATION_TERMINAL else Desired(row.desired),
+            desired=wish_sent(Desired(row.desired), row.status),
             attempts=row.attempt,
             desired_attempt=row.desired_attempt,
             leased=row.leased,

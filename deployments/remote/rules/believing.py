@@ -1,0 +1,71 @@
+"""What an orchestrator makes of a provider's report on one instance."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from deployments.allocation.rules.failures import LEASE_OVER, STOPPED_THERE
+from deployments.allocation.rules.health import HEALTHY, NONE
+from deployments.remote.rules.reports import InstanceReport, Observed
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.states import SHUTTING_DOWN, UNWANTED, AllocationStatus, Desired
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Known:
+    """An instance as its orchestrator has it before the report."""
+
+    desired: Desired
+    desired_attempt: int
+    confirmed: bool  # its site knows its wish
+    status: str
+    attempt: int
+    reason: str
+    up_at: datetime | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class JobReport:
+    """What a report says of the whole job."""
+
+    status: str
+    reason: str
+    lease_over: bool
+
+
+def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -> Observed | None:
+    """Return the new facts of an instance; None if the report cannot change them.
+
+    What the provider has stopped without being asked counts as failed.
+    """
+    if not _may_tell(known, one.observed):
+        return None
+    observed = replace(one.observed, status=one.observed.status or known.status)
+    if (
+        not one.tells_up
+        and observed.status == AllocationStatus.RUNNING
+        and observed.health in (NONE, HEALTHY)
+    ):
+        return replace(observed, up_at=known.up_at or now)
+    stopped = observed.status in (AllocationStatus.TERMINATED, AllocationStatus.STOPPED)
+    given_back = one.given_back and observed.status == AllocationStatus.FAILED
+    if known.desired in UNWANTED or not (stopped or given_back):
+        return observed
+    if one.round is None and job.status == SHUTTING_DOWN:
+        # A part that ends as a whole is lost only when all of it has ended.
+        return replace(observed, status=known.status, reason=known.reason, ended_at=None)
+    why = one.given_back or job.reason or observed.detail or "stopped by its provider"
+    cause = LEASE_OVER if one.given_back or job.lease_over else STOPPED_THERE
+    return replace(
+        observed, status=AllocationStatus.FAILED, reason=cause, detail=why.replace("\x00", "")[:4000]
+    )
+
+
+def _may_tell(known: Known, observed: Observed) -> bool:
+    """Say whether a report counts. An earlier end does not end an attempt that has just been asked for."""
+    if known.reason == UNCONFIRMED:
+        return observed.ended
+    unseen = not known.confirmed and known.desired_attempt > observed.attempt
+    earlier = known.status == AllocationStatus.PENDING and observed.attempt < known.attempt
+    return not observed.ended or not (unseen or earlier)
