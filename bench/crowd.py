@@ -49,18 +49,21 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
     """Write the deployments number `begin` to `end`, each newer than the one before."""
     import json
 
+    from django.db import transaction
+
     from deployments.bids.services.bidding import demand_of
     from deployments.ensemble import parse
-    from deployments.models import Allocation, Deployment
+    from deployments.models import Allocation, Deployment, Version
 
     config = parse(json.dumps(tree(0))).required()
-    same = {
-        "ensemble": config.document(),
-        "source": json.dumps(tree(0), indent=2),
-        "demand": demand_of(config).document(),
-    }
+    same = {"demand": demand_of(config).document()}
+    asked = {"number": 1, "ensemble": config.document(), "source": json.dumps(tree(0), indent=2)}
     rows = [_deployment(number, node, owners, now, same) for number in range(begin, end)]
-    _bulk(Deployment, iter(rows))
+    for row in rows:
+        row.version = Version(deployment_id=row.pk, **asked)
+    with transaction.atomic():  # a deployment and its version refer to each other
+        _bulk(Version, (row.version for row in rows))
+        _bulk(Deployment, iter(rows))
     _bulk(Allocation, (made for row in rows for made in _allocations(row, node)))
     _events(rows)
 
@@ -103,6 +106,7 @@ def _allocations(row: Deployment, node: Node) -> Iterator[Allocation]:
         yield Allocation(
             id=f"{row.pk}_here.{name}",
             deployment=row,
+            version=row.version,
             owner_id=row.owner_id,
             node=node,
             ensemble_node="here",

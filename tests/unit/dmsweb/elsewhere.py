@@ -8,8 +8,9 @@ from typing import Any
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
-from deployments.models import Allocation, Bid, BidRequest, Deployment, Share
+from deployments.models import Bid, BidRequest, Deployment, Part
 from node.models import Node, Peer
+from tests.support.rows import instance_row
 from tests.unit.deployments.world import allocation, ensemble, submit
 
 COST = {"price": 0.0, "rtt": 0.25, "load": 0.5, "speed": 0.0, "promises": 0.0, "balance": 0.1}
@@ -77,17 +78,18 @@ class Spread:
         )
         self.bid(self.request, self.node, "back", "won", why={"message": "the least cost of 2 bids"})
         for name, node, part in (("front", here, "web"), ("back", self.node, "db")):
-            Allocation.objects.create(
-                id=f"{self.deployment.pk}_{name}.{part}", deployment=self.deployment, owner=self.deployment.owner,
-                node=node, ensemble_node=name, name=part, type="service", executor="process", spec={},
-                dns_name=part, status="running", health="healthy" if name == "front" else "unhealthy",
-            )  # fmt: skip
-        self.share = Share.objects.create(
+            instance_row(
+                self.deployment,
+                node,
+                f"{name}.{part}",
+                status="running",
+                health="healthy" if name == "front" else "unhealthy",
+            )
+        self.share = Part.objects.create(
             deployment=self.deployment,
             site=self.peer.did,
             epoch=2,
-            state=Share.State.ALLOCATED,
-            nodes={"back": str(self.node.pk)},
+            state=Part.State.ALLOCATED,
             trouble="no route to it",
             tries=3,
         )

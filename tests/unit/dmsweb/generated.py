@@ -211,7 +211,7 @@ def rows_of_every_kind(people: People) -> Rows:
     work.AllocationSample.objects.create(allocation=allocation)
     work.AllocationTombstone.objects.create(allocation_id="gone", owner_did=alice.did, created_at=now)
     work.ExecSession.objects.create(allocation=allocation, owner=alice, command=["ls"], expires_at=later)
-    work.Share.objects.create(deployment=ended, site=other, epoch=1, nodes={})
+    work.Part.objects.create(deployment=ended, site=other, epoch=1)
     work.Job.objects.create(deployment=ended, site=other, epoch=1, committed_until=later, lease_s=60)
     machine.Image.objects.create(
         node=node, owner=alice, names=["data:latest"], label="data:latest", brought=True
@@ -235,7 +235,7 @@ def rows_of_every_kind(people: People) -> Rows:
         "events": work.DeploymentEvent,
         "bid-requests": work.BidRequest,
         "bids": work.Bid,
-        "shares": work.Share,
+        "shares": work.Part,
         "jobs": work.Job,
         "tombstones": work.AllocationTombstone,
         "exec-sessions": work.ExecSession,

@@ -26,7 +26,7 @@ from django.urls import get_resolver
 from django.views.generic.edit import ProcessFormView
 
 from capabilities.models import AuditEntry
-from deployments.models import Allocation, Deployment
+from deployments.models import Deployment
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create, token_revoke
@@ -35,6 +35,7 @@ from dmsweb.launch.testing.run import LONG_VARIABLE
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors import invocation
 from node.actors.registry import REGISTRY
+from tests.support.rows import instance_row
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
 from tests.unit.dmsweb.sockets import Socket
@@ -99,17 +100,7 @@ def scene(people: Any) -> Iterator[Scene]:
         )
     # It is the administrator's, shared with the team.
     deployment = people.deploy("alice")
-    allocation = Allocation.objects.create(
-        id=f"{deployment.pk}_here.hello",
-        deployment=deployment,
-        owner=deployment.owner,
-        node=people.node,
-        ensemble_node="here",
-        name="hello",
-        type="task",
-        executor="process",
-        spec={},
-    )
+    allocation = instance_row(deployment, people.node, type="task")
     assert str(allocation) == "here.hello"
     ask("/dms/node/deployment/team", ID=deployment.pk, Team="ours/team")
     made = Scene(deployment, str(people.node.pk))

@@ -100,7 +100,7 @@ def test_a_deployment_is_noted_without_its_ensemble(people):
     told = does(people, "/dms/node/deployment/shutdown", "bob", ID=deployment.pk)
     row = next(one for one in told if one["object"] == "deployment")
     assert row["key"] == deployment.pk
-    assert row["after"]["stop_wanted"] is True
+    assert row["after"]["desired"] == "stop"
     assert "ensemble" not in json.dumps(told)
 
 

@@ -32,6 +32,7 @@ from dmsweb.asgi import application
 from dmsweb.pages.audit import told
 from dmsweb.sockets import terminal as door_of_sockets
 from node.actors.invocation import invoke
+from tests.support.rows import instance_row
 from tests.support.services import wait_for
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
 from workers.allocation import terminals
@@ -116,11 +117,7 @@ def numbers(monkeypatch):
 
 def running(people, name="bob"):
     made = people.deploy(name, status="Running")
-    return Allocation.objects.create(
-        id=f"{made.pk}_here.hello", deployment=made, owner=made.owner, node=people.node, ensemble_node="here",
-        name="hello", type="service", executor="process", spec={}, dns_name="hello", status="running",
-        execution_id="x-1",
-    )  # fmt: skip
+    return instance_row(made, people.node, status="running", execution_id="x-1")
 
 
 def ask(people, allocation, name="bob", **payload):

@@ -8,12 +8,13 @@ import pytest
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.models import Allocation, Deployment, VmImage
+from deployments.models import Deployment, VmImage
 from deployments.selectors import allocation_get, deployment_get
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.actors import invocation
 from node.models import Volume
+from tests.support.rows import instance_row
 
 SUM = "sha256:" + "0" * 64
 
@@ -31,18 +32,12 @@ def make(people):
     def made(owner, name, status="Running"):
         row = people.deploy(owner)
         Deployment.objects.filter(pk=row.pk).update(name=name, status=status)
-        Allocation.objects.create(
-            id=f"{row.pk}_n.a",
-            deployment=row,
-            owner=row.owner,
-            node=people.node,
-            ensemble_node="n",
-            name="a",
-            type="service",
-            executor="process",
+        instance_row(
+            row,
+            people.node,
+            "n.a",
             status="running" if status == "Running" else "completed",
             execution_id=row.pk[:20],
-            spec={},
         )
         if owner != "bob":
             ask(row.owner, "deployment/share", ID=row.pk, With="bob", Level="manage")

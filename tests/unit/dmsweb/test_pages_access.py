@@ -55,7 +55,7 @@ def test_a_stranger_gets_404(people):
     assert people.client("charlie").post(f"{path}shutdown/").status_code == 404
     assert people.client("charlie").get(f"/deployments/new/?again={deployment.pk}").status_code == 404
     deployment.refresh_from_db()
-    assert not deployment.stop_wanted
+    assert not deployment.stopping
 
 
 def test_a_stranger_sees_nothing_in_lists(people):

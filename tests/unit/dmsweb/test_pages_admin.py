@@ -89,7 +89,7 @@ def test_shut_down_invokes_the_behavior(people):
     data = {"action": "shut_down", "_selected_action": [deployment.pk]}
     people.client("alice").post(reverse("admin:deployments_deployment_changelist"), data)
     deployment.refresh_from_db()
-    assert deployment.stop_wanted or deployment.status in {"ShuttingDown", "Completed", "Failed"}
+    assert deployment.stopping or deployment.status in {"ShuttingDown", "Completed", "Failed"}
     entry = AuditEntry.objects.get(path="/dms/node/deployment/shutdown")
     assert (entry.source, entry.actor, entry.outcome) == ("admin", people.identity("alice").did, "allowed")
 
@@ -106,7 +106,7 @@ def test_allocations_are_controlled_through_the_door(people, action, why):
         reverse("admin:deployments_allocation_changelist"), data, follow=True
     )
     row.refresh_from_db()
-    assert row.stop_wanted
+    assert row.stopping
     assert why in row.restart_why
     assert bool(row.restart_why) is bool(why)
     assert f"Allocation {row} of {deployment.pk[:8]} is " in answer.content.decode()

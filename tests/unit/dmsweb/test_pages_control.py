@@ -165,11 +165,11 @@ def test_an_allocation_is_restarted_and_stopped_from_its_page(people):
     answer = client.post(f"{path}allocation/", {"act": "restart", "allocation": "here.one"}, follow=True)
     assert b"here.one is being restarted." in answer.content
     row = deployment.allocations.get()
-    assert (row.stop_wanted, row.restart_why) == (True, "asked for by bob")
+    assert (row.stopping, row.restart_why) == (True, "asked for by bob")
     answer = client.post(f"{path}allocation/", {"act": "stop", "allocation": "here.one"}, follow=True)
     assert b"here.one is being stopped." in answer.content
     row.refresh_from_db()
-    assert (row.stop_wanted, row.restart_why) == (True, "")
+    assert (row.stopping, row.restart_why) == (True, "")
 
 
 def test_an_ended_deployment_starts_again_from_its_page(people):
@@ -193,7 +193,7 @@ def test_what_cannot_be_done_to_an_allocation_is_said_on_its_page(people):
     assert b"restart or stop" in unknown.content
     missing = client.post(path, {"act": "restart", "allocation": "here.two"}, follow=True)
     assert b"here.one" in missing.content
-    assert not deployment.allocations.get().stop_wanted
+    assert not deployment.allocations.get().stopping
     assert people.client("charlie").post(path, {"act": "stop", "allocation": "here.one"}).status_code == 404
     Deployment.objects.filter(pk=deployment.pk).update(status="ShuttingDown")
     late = client.post(path, {"act": "restart", "allocation": "here.one"}, follow=True)

@@ -16,6 +16,7 @@ from deployments.pages.examples import about, examples
 from deployments.pages.rules.progress import steps
 from deployments.services.timeline import record
 from node.models import Node
+from tests.support.rows import instance_row
 from tests.unit.deployments.world import GIB, allocation, ensemble
 
 SOURCE = json.dumps(ensemble({"hello": allocation()}, metadata={"name": "from-the-editor"}))
@@ -71,7 +72,7 @@ def test_the_list_pages(people):
             owner=first.owner,
             orchestrator=first.orchestrator,
             name=f"d{number}",
-            ensemble={},
+            version=first.version,
             deadline_at=timezone.now(),
         )
         for number in range(60)
@@ -90,10 +91,7 @@ def test_lists_ask_a_constant_number_of_queries(path, people):
         client.get(path)
     for number in range(12):
         made = people.deploy(("alice", "bob")[number % 2], status="Running")
-        Allocation.objects.create(
-            id=f"{made.pk}_here.hello", deployment=made, owner=made.owner, node=people.node, ensemble_node="here",
-            name="hello", type="task", executor="process", spec={}, dns_name="hello", status="running",
-        )  # fmt: skip
+        instance_row(made, people.node, type="task", status="running")
     with CaptureQueriesContext(connection) as many:
         client.get(path)
     assert len(many) <= len(few) <= 25
@@ -118,10 +116,7 @@ def test_the_detail_asks_a_constant_number_of_queries(people):
     path = f"/deployments/{deployment.pk}/"
 
     def add(number: int) -> None:
-        Allocation.objects.create(
-            id=f"{deployment.pk}_here.a{number}", deployment=deployment, owner=deployment.owner, node=people.node,
-            ensemble_node="here", name=f"a{number}", type="task", executor="process", spec={}, dns_name=f"a{number}",
-        )  # fmt: skip
+        instance_row(deployment, people.node, f"here.a{number}", type="task")
         DeploymentEvent.objects.create(deployment=deployment, kind="allocation", text="x")
 
     add(0)
@@ -139,7 +134,7 @@ def test_a_shutdown_goes_through_the_door(people):
     deployment = people.deploy("bob")
     answer = people.client("bob").post(f"/deployments/{deployment.pk}/shutdown/", follow=True)
     deployment.refresh_from_db()
-    assert deployment.stop_wanted or deployment.status in {"ShuttingDown", "Completed", "Failed"}
+    assert deployment.stopping or deployment.status in {"ShuttingDown", "Completed", "Failed"}
     assert b"is being shut down" in answer.content
     again = people.client("bob").post(f"/deployments/{deployment.pk}/shutdown/", follow=True)
     assert again.status_code == 200
@@ -182,7 +177,7 @@ def test_a_new_version_takes_the_place_of_the_running_one(people):
     )
     answer = bob.post("/deployments/new/", {"source": SOURCE, "running": old.name, "replace": "1"})
     old.refresh_from_db()
-    assert (answer.status_code, old.stop_wanted) == (302, True)
+    assert (answer.status_code, old.stopping) == (302, True)
     assert Deployment.objects.get(pk=answer.url.split("/")[2]).name == old.name
 
 
@@ -254,11 +249,12 @@ def test_steps(status, events, states):
 
 def test_what_it_uses_is_on_its_page_and_not_for_strangers(people):
     deployment = people.deploy("bob")
-    allocation = Allocation.objects.create(
-        id=f"{deployment.pk}_here.hello", deployment=deployment, owner=deployment.owner, node=people.node,
-        ensemble_node="here", name="hello", type="service", executor="process", status="running", dns_name="hello",
+    allocation = instance_row(
+        deployment,
+        people.node,
+        status="running",
         spec={"granted": {"cpu": {"cores": 0.5}, "ram": {"size": GIB}, "disk": {"size": GIB}}},
-    )  # fmt: skip
+    )
     path = f"/deployments/{deployment.pk}/"
     assert "not measured yet" in people.client("bob").get(path).content.decode()
     now = timezone.now()
@@ -325,7 +321,9 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
     deployment = people.deploy("bob")
     deployment_advance(deployment.pk)
     row = deployment.allocations.get()
-    Allocation.objects.filter(pk=row.pk).update(attempt=2, restart_why="oom_killed: more than 64 MiB")
+    Allocation.objects.filter(pk=row.pk).update(
+        attempt=2, restart_at=timezone.now(), desired_why="oom_killed: more than 64 MiB"
+    )
     row.attempts.update(cause="oom_killed", exit_code=137, ended_at=timezone.now())
     row.attempts.create(number=2, execution_id="second", why="oom_killed: more than 64 MiB")
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
@@ -387,7 +385,7 @@ def test_the_editor_takes_a_compose_file_and_says_what_differs(people):
 def test_a_new_version_keeps_the_name_also_beside_the_old_one(people):
     old = people.deploy("bob", status="Running")
     people.client("bob").post("/deployments/new/", {"source": SOURCE, "running": old.name})
-    assert set(Deployment.objects.values_list("name", "stop_wanted")) == {(old.name, False)}
+    assert set(Deployment.objects.values_list("name", "desired")) == {(old.name, "run")}
     assert Deployment.objects.count() == 2
 
 

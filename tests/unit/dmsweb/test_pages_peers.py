@@ -98,7 +98,7 @@ def test_jobs_say_who_runs_what_under_which_token_and_stop_it(people):
     revoke(token)
     assert "no valid token" in said(people.client("alice").get("/jobs/"))
     assert people.client("alice").post(f"/jobs/{deployment.pk}/stop/").status_code == 302
-    assert Deployment.objects.get().stop_wanted
+    assert Deployment.objects.get().stopping
 
 
 def test_jobs_teach_when_nothing_runs(people):

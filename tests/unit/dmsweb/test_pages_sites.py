@@ -21,7 +21,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.times import moment_of
 from capabilities.services import grant, identity_for_peer, root_add, root_remove
 from capabilities.token.rules.tokens import issue
-from deployments.models import Deployment, Job, Share
+from deployments.models import Deployment, Job, Part
 from deployments.pages.rules.graph import Curve, Member, Vertex, Way, draw
 from deployments.remote.selectors import jobs
 from node.models import ShownToken
@@ -64,12 +64,12 @@ def test_the_newest_round_says_who_bid_what_it_costs_and_why(spread: Spread) -> 
 
 
 def test_what_another_site_has_is_shown_with_its_trouble(spread: Spread) -> None:
-    words = section(page_of(spread), "shares")
+    words = section(page_of(spread), "parts")
     for text in ("lab", "round 2", "back", "allocated", "no route to it", "3 tries without an answer"):
         assert text in words
-    Share.objects.update(lost_at=timezone.now(), problem={"detail": "port 80 is taken"}, trouble="")
+    Part.objects.update(lost_at=timezone.now(), problem={"detail": "port 80 is taken"}, trouble="")
     page = page_of(spread)
-    assert "site lost" in section(page, "shares") and "port 80 is taken" in section(page, "shares")
+    assert "site lost" in section(page, "parts") and "port 80 is taken" in section(page, "parts")
     assert "node lost" in section(page, "ensemble")
 
 
@@ -98,7 +98,7 @@ def test_the_page_asks_no_more_for_more_sites(spread: Spread) -> None:
     for number in range(10):
         peer = site_known(f"lab{number}")
         spread.bid(spread.request, node_of(peer, f"n{number}"), "back", "lost", why={"message": "dearer"})
-        Share.objects.create(deployment=spread.deployment, site=peer.did, epoch=2, nodes={})
+        Part.objects.create(deployment=spread.deployment, site=peer.did, epoch=2)
     with CaptureQueriesContext(connection) as many:
         page_of(spread)
     assert len(many) <= len(few)
@@ -185,9 +185,9 @@ def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job
 def test_two_sites_of_one_name_are_told_apart_on_every_page(spread: Spread) -> None:
     other = site_known()
     words = page_of(spread)
-    for key in ("bids", "shares", "ensemble", "allocations"):
+    for key in ("bids", "parts", "ensemble", "allocations"):
         assert f"(…{spread.peer.did[-6:]})" in section(words, key), key
-    assert f"(…{other.did[-6:]})" not in section(words, "shares")
+    assert f"(…{other.did[-6:]})" not in section(words, "parts")
     listed = spread.people.client("bob").get("/deployments/").content.decode()
     assert f"rack-7 of lab (…{spread.peer.did[-6:]})" in listed
 
@@ -284,7 +284,7 @@ def test_sites_are_links_for_whoever_may_open_their_pages(spread: Spread) -> Non
     for name, offered in (("alice", True), ("bob", False)):
         page = page_of(spread, name=name)
         assert (f"/peers/{spread.peer.pk}/" in page) is offered
-        assert "lab" in section(page, "shares") and "rack-7 lab" in section(page, "bids")
+        assert "lab" in section(page, "parts") and "rack-7 lab" in section(page, "bids")
         reached = spread.people.client(name).get(f"/peers/{spread.peer.pk}/").status_code
         assert (reached == 200) is offered
 
@@ -324,7 +324,7 @@ def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
 def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> None:
     client = spread.people.client("bob")
     assert "site lost" not in page_of(spread) + client.get("/deployments/").content.decode()
-    Share.objects.update(lost_at=timezone.now())
+    Part.objects.update(lost_at=timezone.now())
     page = page_of(spread)
     words = section(page, "allocations")
     assert "node lost it ran when this site last heard from lab" in words and words.count("running") == 1
@@ -334,7 +334,7 @@ def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> 
     assert (row.running, row.lost) == (1, 1) and row.where.endswith("1 of 2 running, 1 lost")
     assert "site lost" in client.get("/deployments/").content.decode()
     # Once it has ended nothing of it is lost any more.
-    Share.objects.update(state=Share.State.ENDED)
+    Part.objects.update(state=Part.State.ENDED)
     assert "site lost" not in page_of(spread)
 
 

@@ -10,11 +10,11 @@ from asgiref.sync import sync_to_async
 from channels.layers import get_channel_layer
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import Allocation
 from deployments.outside import OUTSIDE
 from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live
+from tests.support.rows import instance_row
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -157,10 +157,7 @@ class Log:
 
 def allocate(people, name="bob"):
     made = people.deploy(name)
-    return Allocation.objects.create(
-        id=f"{made.pk}_here.hello", deployment=made, owner=made.owner, node=people.node, ensemble_node="here",
-        name="hello", type="task", executor="process", spec={}, dns_name="hello",
-    )  # fmt: skip
+    return instance_row(made, people.node, type="task")
 
 
 async def everything(communicator):

@@ -12,6 +12,7 @@ from capabilities.services import revoke
 from deployments.exec.services import EXEC
 from deployments.models import Allocation
 from node.models import Node
+from tests.support.rows import instance_row
 
 pytestmark = pytest.mark.django_db
 
@@ -19,10 +20,7 @@ pytestmark = pytest.mark.django_db
 @pytest.fixture
 def path(people):
     made = people.deploy("bob", status="Running")
-    Allocation.objects.create(
-        id=f"{made.pk}_here.hello", deployment=made, owner=made.owner, node=people.node, ensemble_node="here",
-        name="hello", type="service", executor="process", spec={}, dns_name="hello", status="running",
-    )  # fmt: skip
+    instance_row(made, people.node, status="running")
     return f"/deployments/{made.pk}/terminal/here.hello/"
 
 

@@ -20,6 +20,7 @@ from deployments.services.timeline import record
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create
 from node.models import NodeEvent, PortReservation, Reservation, UsageSample
+from tests.support.rows import deployment_row, instance_row
 from tests.unit.node.doorway import house
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
@@ -61,29 +62,17 @@ def people(here):
 
 def fill(here, owner, letter, count, begin=0):
     for number in range(begin, begin + count):
-        deployment = Deployment.objects.create(
+        deployment = deployment_row(
             id=f"{letter}{number:063d}",
             owner=owner,
             orchestrator=here.node,
             name=f"{letter}{number}",
             source="x",
-            ensemble={"V1": {}},
             status="Running" if number % 2 else "Failed",
             deadline_at=NOW,
             created_at=NOW + timedelta(seconds=number),
         )
-        allocation = Allocation.objects.create(
-            id=f"{deployment.pk}_n1.web",
-            deployment=deployment,
-            owner=owner,
-            node=here.node,
-            ensemble_node="n1",
-            name="web",
-            type="task",
-            executor="process",
-            spec={},
-            dns_name="web",
-        )
+        allocation = instance_row(deployment, here.node, "n1.web", type="task")
         DeploymentEvent.objects.create(
             deployment=deployment, allocation=allocation, kind="status", text="went on"
         )

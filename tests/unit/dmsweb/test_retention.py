@@ -34,6 +34,7 @@ from deployments.rules import states
 from deployments.services.removal import take_away
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
+from tests.support.rows import instance_row
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
@@ -137,18 +138,7 @@ class Busy:
         deployment = world.submit(self.node, self.owner, world.ensemble({"one": world.allocation("service")}))
         Deployment.objects.filter(pk=deployment.pk).update(status=states.RUNNING)
         self.deployment = deployment
-        self.allocation = deployment.allocations.first() or Allocation.objects.create(
-            id=f"{deployment.pk}_here.one",
-            deployment=deployment,
-            owner=self.owner,
-            node=self.node,
-            ensemble_node="here",
-            name="one",
-            type="service",
-            executor="process",
-            spec={},
-            dns_name="one",
-        )
+        self.allocation = deployment.allocations.first() or instance_row(deployment, self.node, "here.one")
         self.attempt = 0
         self.before: datetime | None = None
 

@@ -188,7 +188,7 @@ def test_an_operator_sees_what_everybody_runs(people):
     assert client.get(path).status_code == 200
     client.post(f"{path}shutdown/")
     deployment.refresh_from_db()
-    assert deployment.stop_wanted
+    assert deployment.stopping
 
 
 def test_the_doors_to_people_are_audited(people):

@@ -132,10 +132,10 @@ async def test_restart_stop_and_usage_are_done_and_noted(people):
         assert (sample["allocation"], sample["cpu_percent"], sample["pids"]) == ("here.hello", 7.0, 3)
         assert ask(who, row, "restart") == {"OK": True}
         row.refresh_from_db()
-        assert (row.stop_wanted, row.restart_why != "") == (True, True)
+        assert (row.stopping, row.restart_why != "") == (True, True)
         assert ask(who, row, "shutdown") == {"OK": True}
         row.refresh_from_db()
-        assert (row.stop_wanted, row.restart_why) == (True, "")
+        assert (row.stopping, row.restart_why) == (True, "")
         noted = AuditEntry.objects.filter(path__endswith="/shutdown", outcome="allowed")
         assert noted.get().actor == who.did
 

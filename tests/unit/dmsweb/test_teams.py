@@ -67,7 +67,7 @@ def test_members_see_it_and_act_as_their_role_says(lab):
     assert b"stop-dialog" in lab.client("charlie").get(f"/deployments/{deployment.pk}/").content
     ask(charlie, SHUTDOWN, ID=deployment.pk)
     deployment.refresh_from_db()
-    assert deployment.stop_wanted or deployment.status in {"ShuttingDown", "Completed"}
+    assert deployment.stopping or deployment.status in {"ShuttingDown", "Completed"}
 
 
 def test_an_invitation_into_a_team_counts_while_its_maker_looks_after_it(lab):
