@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import asdict
 from typing import Any, ClassVar
 
 from django.db.models import Q, QuerySet
@@ -33,6 +34,7 @@ from deployments.selectors import (
     visible_to,
     warnings_of,
 )
+from deployments.services.succession import succession_of
 from deployments.services.unconfirmed_ends import unreached
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import Exported, listed, page_of
@@ -153,6 +155,15 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         help_text="Warnings about the places of its allocations: path, line, column, message, hint."
     )
 
+    succession = serializers.SerializerMethodField(
+        help_text="How its replacement, or that of its former version, stands: other (an id), words. Null without one."
+    )
+
+    def get_succession(self, row: Deployment) -> dict[str, str] | None:
+        """Return how the last replacement stands."""
+        found = succession_of(row, identity_of(self.context["request"]))
+        return asdict(found) if found else None
+
     def get_warnings(self, row: Deployment) -> list[dict[str, Any]]:
         """Return the warnings about its placement."""
         return [problem.document() for problem in warnings_of(row)]
@@ -176,6 +187,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
             "reasons",
             "unreached",
             "warnings",
+            "succession",
             "source",
             "ensemble",
             "manifest",

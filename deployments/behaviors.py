@@ -21,6 +21,7 @@ from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
+from deployments.open.publishing import publications_coming
 from deployments.open.selectors import publications, publications_of
 from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
@@ -35,6 +36,7 @@ from deployments.selectors import (
 from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
 from deployments.services.submit import deployment_submit, name_of, read_given, warnings_before
+from deployments.services.succession import successors_of
 from deployments.services.teams import demand_owner, own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
@@ -81,13 +83,15 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
     )
     warnings = [problem.document() for problem in warnings_before(call.invoker, given)]
     told = notices_of(deployment.pk)
+    coming = publications_coming(deployment, given.parsed.required(), call.now)
     return messages.NewDeploymentResponse(
         status="OK",
         ensemble_id=deployment.pk,
         warnings=warnings,
         volumes=[data["volume"] for data in told if "volume" in data],
         replaced=[data["replaced"] for data in told if "replaced" in data],
-        public=_public(deployment.pk) if any("public" in data for data in told) else None,
+        public=[one.document() for one in coming]
+        or (_public(deployment.pk) if any("public" in data for data in told) else None),
     )
 
 
@@ -289,7 +293,10 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
 def deployment_shutdown(
     call: Call, request: messages.DeploymentRequest
 ) -> messages.DeploymentShutdownResponse:
-    """Stop a deployment in any phase; its logs and its timeline stay."""
+    """Stop a deployment in any phase; its logs and its timeline stay.
+
+    A name also stops the new version that is about to replace the deployment; an id stops only that deployment.
+    """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     if deployment.status in states.TERMINAL and unreached(deployment):
         parts_ask_end(deployment)
@@ -301,8 +308,10 @@ def deployment_shutdown(
             status=409,
             hint="nothing is left to stop",
         )
+    by_name = request.id == deployment.name or not deployment.pk.startswith(request.id)
     with transaction.atomic():
-        stop_ask(deployment, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
+        for row in (*(successors_of(deployment, call.invoker, call.path) if by_name else ()), deployment):
+            stop_ask(row, f"shutdown asked for by {call.invoker}", actor=call.invoker.did)
     return messages.DeploymentShutdownResponse(ok=True)
 
 

@@ -69,7 +69,8 @@ class NewDeploymentRequest(Message):
     replace: bool = Field(
         False,
         alias="Replace",
-        description="End your deployments of the same name, and start when they have released what this one needs.",
+        description="Replace your deployments of the same name. They run until this one is prepared, and keep running "
+        "if that fails.",
     )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 
@@ -88,7 +89,7 @@ class NewDeploymentResponse(Message):
     replaced: list[str] = Field(
         default_factory=list,
         alias="Replaced",
-        description="The ids of the deployments that end for this one.",
+        description="The ids of the deployments that end once this one is prepared.",
     )
     volumes: list[dict[str, Any]] = Field(
         default_factory=list,

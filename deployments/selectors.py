@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any
 
@@ -146,7 +147,7 @@ def exec_sessions_visible_to(identity: Identity) -> QuerySet[ExecSession]:
 def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
     """Return a deployment by its id, the first 8 or more characters of the id, its name, or `owner/name`.
 
-    `capabilities.people.naming` says whose a name means. Of theirs, it is the one that has not ended, else the newest
+    `capabilities.people.naming` says whose a name means. Of theirs, it is the one that is `serving`, else the newest
     one. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the two cases look
     the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior, raise
     `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
@@ -170,10 +171,23 @@ def _find(identity: Identity, key: str) -> Deployment | None:
             raise _ambiguous(f"have an id that begins with {key}", begun, shown=ID_LENGTH)
         return begun[0]
     named = called(rows, identity, key, what="deployments").order_by("-created_at")
-    live = list(named.filter(status__in=states.UNFINISHED)[: SHOWN + 1])
+    live = serving(named.filter(status__in=states.UNFINISHED)[:LATEST])
     if len(live) > 1:
         raise _ambiguous(f"named {key} have not ended", live)
-    return live[0] if live else named.first()
+    return live[0] if live else last_in_charge(named)
+
+
+def serving(unfinished: Iterable[Deployment]) -> list[Deployment]:
+    """Return those of one name that the name may mean: a predecessor until it is told to stop, then its successor."""
+    rows = list(unfinished)
+    going = [row for row in rows if not row.stopping] or rows
+    keys = {row.pk for row in going}
+    return [row for row in going if keys.isdisjoint(row.predecessors)] or going
+
+
+def last_in_charge(newest_first: QuerySet[Deployment]) -> Deployment | None:
+    """Return the newest of some deployments of one name. One that still names predecessors never took over."""
+    return newest_first.filter(predecessors=[]).first() or newest_first.first()
 
 
 def _id_begins(key: str) -> Q:

@@ -28,6 +28,7 @@ from deployments.rules import states
 from deployments.secret.rules.references import secrets_of
 from deployments.secret.services import secrets_missing
 from deployments.selectors import deployment_get, lacks_on, visible_to
+from deployments.services.succession import succession_of
 from deployments.services.teams import own_teams
 from deployments.sharing.rules import Level
 from deployments.sharing.selectors import colleagues, levels_of, parties
@@ -92,6 +93,7 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "sees_peers": invocation.may(identity, SEES_PEERS),
         "sharing": _sharing(identity, deployment),
         "public": publications_of(deployment.pk),
+        "succession": succession_of(deployment, identity),
         "may_leave": deployment.pk in levels_of(identity),
     }
     return render(request, "deployments/detail.html", context)

@@ -22,9 +22,11 @@ from deployments.rules import states
 from deployments.rules.outcomes import UNCONFIRMED, outcome_of
 from deployments.rules.states import Desired, Status
 from deployments.services.stop import ADVANCE, stop_ask
+from deployments.services.succession import succession_given_up
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
 from node.logger.rules.spans import happened
+from node.machine.services.kept import kept_drop
 from node.machine.services.ledger import release
 from node.pages.rules.formats import count
 from node.wake import node_queue, wake
@@ -122,10 +124,10 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
     for one in (one for one in facts.predecessors if not one.stopping):
         old = Deployment.objects.select_for_update(no_key=True).get(pk=one.id)
         stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
-        # Nobody comes back for the files in its containers.
+        # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
+        kept_drop(deployment_id=old.pk)
         record(deployment, "notice", f"stopping {one}: {why}", stopped=one.id)
-    publications_pass_on(deployment, ensemble_in(deployment.version_id), replaces=True, now=now)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(
         deployment,
@@ -133,10 +135,17 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
     )
 
 
+def _take_over(deployment: Deployment, now: datetime) -> None:
+    """Forget the predecessors, which have ended: one that is started again is in nobody's way."""
+    _store(deployment, predecessors=[])
+    if not deployment.site:
+        publications_pass_on(deployment, ensemble_in(deployment.version_id), replaces=True, now=now)
+
+
 def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
     before, after = plan.facts, plan.expected
-    if deployment.predecessors and not before.predecessors:
-        _store(deployment, predecessors=[])  # one of them may be started again, and is then in nobody's way
+    if deployment.predecessors and not before.predecessors and before.desired is Desired.RUN:
+        _take_over(deployment, now)
     if not after.queued:
         queue.leave(deployment)
     values: dict[str, object] = {
@@ -172,6 +181,8 @@ def _finish(deployment: Deployment, facts: Facts) -> None:
     """Remove what the instances shared on this site's nodes, and wake the deployments that replace this one."""
     for node_id in {one.machine.id for one in facts.instances if not one.site}:
         wake(CLEAN_UP, deployment.pk, queue=node_queue(node_id))
+    if spared := [one.id for one in facts.predecessors if not one.stopping]:
+        succession_given_up(deployment, spared)
     if facts.desired is Desired.STOP:
         alike = Deployment.objects.filter(owner=deployment.owner_id, name=deployment.name, completed_at=None)
         for key, predecessors in alike.values_list("pk", "predecessors"):

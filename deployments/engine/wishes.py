@@ -19,11 +19,13 @@ from deployments.allocation.services.recovery import START
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.models import Allocation, Deployment
+from deployments.open.publishing import publications_pass_on
 from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services import timeline
 from deployments.services.submit import deadline_seconds, refuse_unready
+from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
 from deployments.version.selectors import ensemble_in
@@ -119,26 +121,40 @@ def deployment_start(
     """Start an ended deployment again; return the names of the allocations that start.
 
     `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
+    A new version that never took over tries that again, as a whole.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
         _refuse_start(deployment)
         owner, ensemble = deployment.owner, ensemble_in(deployment.version_id)
         refuse_unready(owner, deployment.orchestrator, ensemble)
-        refuse_second_writer(owner, deployment.name, ensemble)
-        enforce(owner, demand_in(deployment), without=pk, running_time_s=ensemble.max_runtime_s or None)
+        before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
+        predecessors = [old.pk for old in before]
+        if not before:
+            refuse_second_writer(owner, deployment.name, ensemble)
+        enforce(
+            owner,
+            demand_in(deployment),
+            without=pk,
+            predecessors=predecessors,
+            running_time_s=ensemble.max_runtime_s or None,
+        )
         rows = list(deployment.allocations.select_related("node"))
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
-        starting = [row for row in rows if row.pk in chosen] if chosen else unfinished or rows
+        starting = [row for row in rows if row.pk in chosen] if chosen and not before else unfinished or rows
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
+        deployment.predecessors = predecessors
         deployment.attempt += 1  # what has run before belongs to no round of this launch
         deployment.queue_until = (
             now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
         )
         if not {row.pk for row in unfinished} <= {row.pk for row in starting}:
             deployment.running_at = now  # the others stay as they ended, so this is no launch
-        deployment.save(update_fields=["attempt", "queue_until", "running_at"])
+        deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors"])
         record(deployment, timeline.START, f"{name} started it again", actor=actor)
+        succession_record(deployment, before)
+        if not before and had_successor(deployment):
+            publications_pass_on(deployment, ensemble, replaces=False, now=now)
         for volume in volumes_told(owner, ensemble, deployment.name):
             if not volume.exists:
                 record(deployment, "notice", volume.sentence)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 
 from django.conf import settings
@@ -22,7 +22,7 @@ from deployments.ensemble.manifest import manifest_key
 from deployments.ensemble.model import Ensemble
 from deployments.models import Access, Deployment, WebAddress
 from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
-from deployments.open.selectors import addresses, is_public
+from deployments.open.selectors import Publication, addresses, is_public
 from deployments.selectors import lacks_on
 from deployments.services.teams import rights_changed
 from deployments.services.timeline import announce, record
@@ -57,12 +57,7 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     A publication keeps its publisher, who must be allowed to publish the new deployment, too.
     """
     lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
-    names = {manifest_key(node.name, name) for node in ensemble.nodes.values() for name in node.allocations}
-    rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
-    for address in rows:
-        old, publisher = address.deployment, address.published_by
-        if old is None or publisher is None or address.allocation not in names or not is_public(address, now):
-            continue
+    for address, old, publisher in _of_former_versions(new, ensemble, now):
         private = f"port {address.port} of {address.allocation} is not public"
         if not (replaces or (old.completed_at > lately if old.completed_at else old.stopping)):
             record(new, "notice", f"{private}; that of {old} is")
@@ -76,6 +71,24 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
             WebAddress.objects.filter(pk=address.pk).update(deployment=new)
             words = public_words(address.allocation, address.port, address.link_ends_at)
             record(new, "notice", f"public, as the former version was: {words}", public=True)
+
+
+def publications_coming(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
+    """Return the publications that will move to a deployment when its predecessors have ended."""
+    found = _of_former_versions(new, ensemble, now) if new.predecessors else ()
+    return [Publication.at(address) for address, _, by in found if not lacks_on(by, new, PUBLISH)]
+
+
+def _of_former_versions(
+    new: Deployment, ensemble: Ensemble, now: datetime
+) -> Iterator[tuple[WebAddress, Deployment, Identity]]:
+    """Yield the public addresses of its name that fit the ensemble, each with its deployment and its publisher."""
+    names = {manifest_key(node.name, name) for node in ensemble.nodes.values() for name in node.allocations}
+    rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
+    for address in rows.exclude(deployment=new):
+        old, publisher = address.deployment, address.published_by
+        if old and publisher and address.allocation in names and is_public(address, now):
+            yield address, old, publisher
 
 
 def publications_end(deleted: Iterable[Deployment]) -> None:

@@ -31,6 +31,11 @@ class Publication:
     domain: str
     link_ends_at: datetime | None
 
+    @classmethod
+    def at(cls, row: WebAddress) -> Publication:
+        """Return the publication at an address."""
+        return cls(row.allocation, row.port, row.access, row.name, row.domain or "", row.link_ends_at)
+
     @property
     def words(self) -> str:
         """The sentence that people see about it."""
@@ -76,10 +81,7 @@ def publications(deployment_ids: Iterable[str]) -> dict[str, list[Publication]]:
     now = timezone.now()
     for row in addresses().filter(deployment__in=list(deployment_ids)).order_by("allocation", "port"):
         if is_public(row, now):
-            one = Publication(
-                row.allocation, row.port, row.access, row.name, row.domain or "", row.link_ends_at
-            )
-            found.setdefault(str(row.deployment_id), []).append(one)
+            found.setdefault(str(row.deployment_id), []).append(Publication.at(row))
     return found
 
 

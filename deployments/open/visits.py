@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import DOCUMENTS, Allocation, Deployment, Visit, WebAddress
 from deployments.open.rules import names_for, secret_digest
 from deployments.rules import states
+from deployments.selectors import LATEST, last_in_charge, serving
 
 
 def address_of(allocation: Allocation, port: int) -> WebAddress:
@@ -64,14 +65,14 @@ def allocation_at(address: WebAddress) -> Allocation | None:
 
 
 def _deployment(address: WebAddress) -> Deployment | None:
-    """Return the deployment of an address: of those that have not ended, the published one or else the newest."""
+    """Return the deployment of an address: of those that have not ended, the published one or one that serves."""
     rows = Deployment.objects.filter(delete_wanted=False).defer(*DOCUMENTS)
     if address.only:
         return rows.filter(pk=address.only).first()
     newest = rows.filter(owner=address.owner_id, name=address.deployment_name).order_by("-created_at")
     unfinished = newest.filter(status__in=states.UNFINISHED)
     published = unfinished.filter(pk=address.deployment_id).first() if address.deployment_id else None
-    return published or unfinished.first() or newest.first()
+    return published or next(iter(serving(unfinished[:LATEST])), None) or last_in_charge(newest)
 
 
 def visit_ask(*, address: WebAddress, identity: Identity, user: int, login: str, now: datetime) -> str:

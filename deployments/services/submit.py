@@ -25,17 +25,16 @@ from deployments.models import Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
-from deployments.rules import states
 from deployments.rules.confinement import allowances_needed, ensemble_violations
 from deployments.rules.machines import MAY_BE_APART
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.stop import ADVANCE as ADVANCE
-from deployments.services.stop import stop_ask
+from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.version.services import version_create
 from deployments.vm.services import with_images
 from deployments.volume.places import request_for
-from deployments.volume.services import refuse_second_writer, unfinished_called, volumes_adopted
+from deployments.volume.services import refuse_second_writer, volumes_adopted
 from deployments.volume.told import volumes_told
 from node.allowance.services import allowed_to, way_to
 from node.models import Node
@@ -138,20 +137,12 @@ def deployment_submit(
         config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
     config, bounded = bound_runtime(owner, volumes_adopted(owner, config))
     called = name_of(config, name)
-    before = list(unfinished_called(owner, called)) if replace_same else []
     if not replace_same:
         refuse_second_writer(owner, called, config)
     volumes = volumes_told(owner, config, called)
     demand = demand_of(config)
     with transaction.atomic():
-        for old in before:
-            if (
-                old.running_at is None
-                and old.status != states.UPDATING
-                and (old.predecessors or old.queued_at)
-            ):
-                # Nothing of it works yet, and it must not take over in between.
-                stop_ask(old, f"replaced by a new deployment of {owner}", actor=owner.did)
+        before = predecessors_take(owner, called) if replace_same else []
         predecessors = [old.pk for old in before]
         enforce(
             owner,
@@ -185,8 +176,7 @@ def deployment_submit(
             record(deployment, "notice", text, in_vain=True)
         for told in volumes:
             record(deployment, "notice", told.sentence, volume=told.document())
-        for old in before:
-            record(deployment, "notice", f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
+        succession_record(deployment, before)
         if not before:
             publications_pass_on(deployment, config, replaces=replace_same, now=now)
         announce(deployment)

@@ -82,6 +82,8 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
     def why(one: Instance) -> str:
         if facts.outdated(one):
             return "the deployment has another version by now"
+        if facts.predecessors:
+            return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
         if one.site and facts.parts[one.site].whole and one.site not in running:

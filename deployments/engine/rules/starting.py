@@ -27,6 +27,8 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
         new = [one for one in new if one.desired is not Desired.HOLD]
     keys = {one.key for one in new}
     taken = {one.name for one in facts.instances if (one.live or one.active) and one.key not in keys}
+    # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
+    taken |= {one.name for one in new if one.desired is Desired.STANDBY and not one.prepared}
     waiting = grouped(new, lambda one: bool(facts.predecessors) or one.name in taken)
     if free := waiting.get(False):
         yield SwitchOver("their room is committed, and nothing is in their way", free)

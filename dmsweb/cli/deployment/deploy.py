@@ -45,7 +45,7 @@ from dmsweb.cli.files.luggage import Luggage
 @click.option(
     "--replace",
     is_flag=True,
-    help="End your deployments of the same name; this one takes their place and volumes.",
+    help="Take the place and the volumes of your deployments of the same name. They run until this one is prepared.",
 )
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
 @click.option(
@@ -95,7 +95,7 @@ def deploy(
     accepted = call_agreed(session, "/dms/node/deployment/new", payload, yes=yes)
     deployment_id, told = accepted["EnsembleID"], {"volumes": accepted.get("Volumes", [])}
     for old in accepted.get("Replaced", ()):
-        session.output.log(f"{old[:8]} ends; the new deployment takes its place")
+        session.output.log(f"{old[:8]} ends once the new deployment is prepared, and not if that fails")
     tell_volumes(session, told["volumes"])
     told["public"] = tell_public(session, accepted)
     if not wait:

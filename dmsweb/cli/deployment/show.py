@@ -93,6 +93,8 @@ def show(session: Session, deployment: str) -> None:
         out.line(f"{document['name']}  {document['status']}{ended}  {document['reason']}\n{document['id']}")
         if document.get("unreached"):
             out.line(f"asked to stop, {', '.join(document['unreached'])} not reached yet")
+        if succession := document.get("succession"):
+            out.line(succession["words"])
         if document["site"]:
             out.line(f"a job of {document['job_of']}, which orchestrates it ({document['site']})")
         if document["queue_place"]:

@@ -109,6 +109,8 @@ def tell_end(
             session.output.log(
                 f"the deployment continues: {DMS} show {deployment_id[:8]} shows it, {DMS} shutdown stops it"
             )
+        if succession := document.get("succession"):
+            session.output.log(succession["words"])
         session.exit(EXIT_FAILED)
     if not whole:
         session.exit(EXIT_FAILED)

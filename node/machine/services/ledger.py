@@ -48,7 +48,7 @@ from node.workers.selectors import away_reasons
 
 __all__ = [
     "Ahead", "Granted", "LedgerItem", "LedgerView", "NOBODY_AHEAD",
-    "allocate", "borrowed_from", "commit", "expire", "ledger", "lock", "release", "free_now",
+    "allocate", "commit", "expire", "ledger", "lock", "release", "free_now",
 ]  # fmt: skip
 
 State = Reservation.State
@@ -279,7 +279,7 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
                 status=409,
                 hint="commit it again",
             )
-        if lenders := _still_there([found], now):
+        if lenders := _lenders_of(found, now):
             raise Refusal(
                 "room_borrowed",
                 f"{allocation_id} cannot start: {', '.join(key[:8] for key in lenders)} still holds its room",
@@ -289,24 +289,12 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
         line.update(**started)
 
 
-def borrowed_from(owner_id: int, deployment_id: str) -> list[str]:
-    """Return the ids of the deployments that still hold room which is promised to this one, on any node.
-
-    Nothing of it may start before this is empty. It takes one query, and one more for each node where it borrowed.
-    """
-    lines = Reservation.objects.filter(owner_id=owner_id, deployment_id=deployment_id).exclude(
-        predecessors=[]
+def _lenders_of(line: Reservation, now: datetime) -> list[str]:
+    """Return the predecessors of a line that hold a line on the same node."""
+    held = Reservation.objects.filter(
+        node=line.node_id, owner=line.owner_id, deployment_id__in=line.predecessors
     )
-    return _still_there(lines, timezone.now())
-
-
-def _still_there(lines: Iterable[Reservation], now: datetime) -> list[str]:
-    """Return the predecessors of these lines that hold a line on the same node."""
-    found: set[str] = set()
-    for node_id, owner_id, ids in {(line.node_id, line.owner_id, tuple(line.predecessors)) for line in lines}:
-        held = Reservation.objects.filter(node_id=node_id, owner_id=owner_id, deployment_id__in=ids)
-        found.update(held.exclude(expires_at__lte=now).values_list("deployment_id", flat=True))
-    return sorted(found)
+    return sorted(set(held.exclude(expires_at__lte=now).values_list("deployment_id", flat=True)))
 
 
 def release(allocation_ids: Iterable[str]) -> None:

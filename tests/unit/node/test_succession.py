@@ -59,6 +59,13 @@ def run(node: Node, name: str, amount: Resources, **more: Any) -> Granted:
     return granted
 
 
+def lenders(key: str) -> list[str]:
+    """Return the deployments that the lines of this one name, and that still hold room."""
+    lines = list(Reservation.objects.exclude(expires_at__lte=timezone.now()))
+    named = {one for line in lines if line.deployment_id == key for one in line.predecessors}
+    return sorted(named & {line.deployment_id for line in lines})
+
+
 def holders() -> dict[int, str]:
     return dict(PortReservation.objects.filter(heir=False).values_list("port", "allocation_id"))
 
@@ -93,11 +100,11 @@ def test_a_successor_cannot_start_before_its_room_is_released(node: Node) -> Non
     run(node, "old.b", SMALL)
     commit(node, "new", ALL, "old absent")
     ledger.release(["old.a"])
-    assert ledger.borrowed_from(node.identity.pk, "new") == ["old"]
+    assert lenders("new") == ["old"]
     with pytest.raises(Refusal, match="old still holds its room"):
         ledger.allocate("new")
     ledger.release(["old.b"])
-    assert ledger.borrowed_from(node.identity.pk, "new") == []
+    assert lenders("new") == []
     ledger.allocate("new")
 
 
@@ -127,7 +134,7 @@ def test_a_second_successor_waits_for_the_first_in_the_same_room(node: Node) -> 
     commit(node, "first", ALL, "old", static_ports=(20_000,))
     commit(node, "second", ALL, "old", static_ports=(20_000,))
     ledger.release(["old"])
-    assert (holders(), ledger.borrowed_from(node.identity.pk, "second")) == ({20_000: "first"}, ["first"])
+    assert (holders(), lenders("second")) == ({20_000: "first"}, ["first"])
     ledger.release(["first"])
     ledger.allocate("second")
     assert holders() == {20_000: "second"}
@@ -145,7 +152,7 @@ def test_nobody_waits_for_a_running_deployment_that_they_do_not_replace(node: No
     run(node, "old", SMALL)
     commit(node, "first", SMALL, "old")
     commit(node, "second", SMALL, "first")
-    assert ledger.borrowed_from(node.identity.pk, "second") == []
+    assert lenders("second") == []
     assert ledger.ledger(node).free.cpu_centicores == 180
 
 
@@ -206,9 +213,7 @@ def test_what_is_kept_for_the_queue_is_never_the_room_of_a_predecessor(node: Nod
 def may_run_at_once(node: Node) -> Iterator[list[Reservation]]:
     """Yield the lines of each set of deployments in which the ledger makes none wait for another."""
     lines = list(Reservation.objects.all())
-    waits = {
-        key: set(ledger.borrowed_from(node.identity.pk, key)) for key in {one.deployment_id for one in lines}
-    }
+    waits = {key: set(lenders(key)) for key in {one.deployment_id for one in lines}}
     for size in range(1, len(waits) + 1):
         for keys in combinations(waits, size):
             if not any(waits[key] & set(keys) for key in keys):
@@ -222,7 +227,7 @@ def act(node: Node, random: Random) -> None:
     if Reservation.objects.filter(allocation_id=name).exists():
         if random.random() < 0.6:
             ledger.release([name])
-        elif not ledger.borrowed_from(node.identity.pk, key):
+        elif not lenders(key):
             ledger.allocate(name)
         else:
             with pytest.raises(Refusal, match="still holds"):

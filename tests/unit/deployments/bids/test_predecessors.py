@@ -84,7 +84,7 @@ def test_a_successor_is_placed_on_a_full_node_with_the_same_ports(node: Node, ow
     assert not deployed(node, owner, tree(2)).allocations.exists()
     new = deployed(node, owner, tree(2, 20_000, 0), old)
     assert new.allocations.get().ports == old.allocations.get().ports
-    assert ledger.borrowed_from(owner.pk, new.pk) == [old.pk]
+    assert Reservation.objects.get(deployment_id=new.pk).predecessors == [old.pk]
 
 
 def test_a_plan_counts_the_room_of_what_it_would_replace(node: Node, owner: Identity) -> None:

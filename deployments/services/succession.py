@@ -1,0 +1,120 @@
+"""A deployment that replaces others of its name: which ones, and what both sides tell people about it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from django.db.models import QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from deployments.models import Deployment
+from deployments.rules import states
+from deployments.selectors import lacks_on, last_in_charge, visible_to
+from deployments.services.stop import stop_ask
+from deployments.services.timeline import announce, notices_of, record
+
+# The members of a notice's data that name the other side.
+PREDECESSOR: Final = "replaced"
+SUCCESSOR: Final = "successor"
+
+
+def namesakes(owner: Identity, name: str) -> QuerySet[Deployment]:
+    """Return what `--replace` replaces, the newest first. One that is being stopped counts: it still holds room."""
+    rows = Deployment.objects.filter(owner=owner, name=name, site="", status__in=states.UNFINISHED)
+    return rows.order_by("-created_at")
+
+
+def predecessors_take(owner: Identity, name: str, only: Collection[str] | None = None) -> list[Deployment]:
+    """Lock and return the predecessors of a new deployment. `only`: those with these ids, and their successors.
+
+    One that only waits for its turn is cancelled, so that it does not take over in between.
+    """
+    if only is not None and not only:
+        return []
+    # A successor that came while this waited for the locks is seen by the second query only.
+    list(namesakes(owner, name).select_for_update(no_key=True).values_list("pk"))
+    rows = list(namesakes(owner, name).select_for_update(no_key=True))
+    if only is not None:
+        rows = [row for row in rows if not {row.pk, *row.predecessors}.isdisjoint(only)]
+    going = {row.pk for row in rows if not row.stopping}
+    for row in rows:
+        if row.queued_at is not None or not going.isdisjoint(row.predecessors):
+            stop_ask(row, f"replaced by a new deployment of {owner}", actor=owner.did)
+    return rows
+
+
+def succession_record(new: Deployment, predecessors: Sequence[Deployment]) -> None:
+    """Say on the timelines of both sides that one replaces the others."""
+    for old in predecessors:
+        record(new, "notice", f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
+        record(old, "notice", f"{new.pk[:8]} is to replace it", successor=new.pk)
+        announce(old)
+
+
+def succession_given_up(new: Deployment, predecessors: Collection[str]) -> None:
+    """Tell the predecessors that their successor has ended. Its reason is not for everybody who sees them."""
+    for old in Deployment.objects.filter(pk__in=predecessors):
+        record(old, "notice", f"{new.pk[:8]} has ended without replacing it", successor=new.pk)
+        announce(old)
+
+
+def successors_of(old: Deployment, identity: Identity, path: str) -> list[Deployment]:
+    """Return the deployments that are about to replace one, as far as the identity may invoke `path` on them."""
+    rows = namesakes(old.owner, old.name) & visible_to(identity)
+    return [row for row in rows if old.pk in row.predecessors and not lacks_on(identity, row, path)]
+
+
+def had_successor(deployment: Deployment) -> bool:
+    """Say whether a deployment was ever to be replaced."""
+    return notices_of(deployment.pk).filter(data__has_key=SUCCESSOR).exists()
+
+
+@dataclass(frozen=True, slots=True)
+class Succession:
+    """How a replacement stands, in words, and the id of its other side."""
+
+    other: str
+    words: str
+
+
+def succession_of(deployment: Deployment, identity: Identity) -> Succession | None:
+    """Return how the last replacement of a deployment, or by it, stands; None if nothing is to be said or done."""
+    notices = list(notices_of(deployment.pk).filter(data__has_any_keys=[PREDECESSOR, SUCCESSOR]))
+    if not notices:
+        return None
+    rows = visible_to(identity).order_by("-created_at")
+    if SUCCESSOR in notices[-1]:
+        other = rows.filter(pk=notices[-1][SUCCESSOR]).first()
+        words = other and _of_former(deployment, other)
+    else:
+        other = last_in_charge(rows.filter(pk__in=[data.get(PREDECESSOR) for data in notices]))
+        words = other and _of_new(other, deployment)
+    return Succession(other.pk, words) if other and words else None
+
+
+def _of_former(old: Deployment, new: Deployment) -> str:
+    version = f"the new version {new.pk[:8]}"
+    if old.pk not in new.predecessors:
+        return f"{version} has replaced it" if old.completed_at else ""
+    if new.stopping:
+        return f"{version} has not replaced it"
+    return f"{version} replaces it once that is prepared"
+
+
+def _of_new(old: Deployment, new: Deployment) -> str:
+    version = f"the former version {old.pk[:8]}"
+    if old.completed_at is None:
+        if old.pk not in new.predecessors or new.stopping:
+            return ""
+        if old.stopping:
+            return f"it starts when {version} has ended"
+        return (
+            f"{version} keeps running until this one is prepared; {DMS} cancel {new.pk[:8]} leaves it at that"
+        )
+    if new.status not in (states.FAILED, states.PROVISIONING):
+        return ""
+    first = "" if new.completed_at else f"{DMS} stop {new.pk[:8]} --wait, then "
+    return f"{version} has ended; to go back to it: {first}{DMS} start {old.pk[:8]}"
