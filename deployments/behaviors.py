@@ -17,6 +17,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import messages, outside
 from deployments.allocation.selectors import current
+from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.logs.rules.query import LogQuery
 from deployments.manifest import manifest_of
@@ -158,6 +159,7 @@ def deployment_status(
         queue=_queue(deployment),
         public=_public(deployment.pk),
         usage=_usage(call, list(deployment.allocations.all())) if request.include_usage else None,
+        plan=next_step_of(deployment, call.now) if request.include_plan else None,
     )
 
 

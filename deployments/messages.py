@@ -149,9 +149,25 @@ class DeploymentRequest(Message):
 
 
 class DeploymentStatusRequest(DeploymentRequest):
-    """A deployment, by id or name, and whether the answer includes what it uses."""
+    """A deployment, by id or name, and whether the answer includes what it uses, and the engine's next step."""
 
     include_usage: bool = Field(False, alias="IncludeUsage")
+    include_plan: bool = Field(False, alias="IncludePlan")
+
+
+class PlannedAction(Message):
+    """Something that the engine does, and why."""
+
+    action: str = Field(description="A few words, such as: ask for bids for, commit, prepare, start, fail.")
+    subject: str = Field(description="The allocations or the site that it concerns; may be empty.")
+    reason: str
+
+
+class NextStep(Message):
+    """What the engine does next, and what it then waits for. Both are empty if all is as it should be."""
+
+    actions: list[PlannedAction]
+    waits_for: list[str]
 
 
 class QueuePlace(Message):
@@ -174,6 +190,7 @@ class DeploymentStatusResponse(Message):
     queue: QueuePlace | None = Field(None, alias="Queue", description="Only while it waits in the queue.")
     public: list[dict[str, Any]] | None = Field(None, alias="Public", description=PUBLIC_SAYS)
     usage: dict[str, dict[str, Any]] | None = Field(None, alias="Usage", description=USAGE_SAYS)
+    plan: NextStep | None = Field(None, alias="Plan", description="Only with IncludePlan.")
 
 
 class DeploymentManifestResponse(Message):

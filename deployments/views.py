@@ -304,7 +304,7 @@ def _asked(request: HttpRequest, source: str) -> dict[str, object]:
 def _plan(request: HttpRequest) -> HttpResponse:
     source = request.POST.get("source", "")
     try:
-        answer = invoke(request, PLAN, {"Ensemble": _converted(source)})
+        answer = invoke(request, PLAN, _asked(request, _converted(source)))
     except Refusal as refusal:
         return _editor(request, source, refusal)
     amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]

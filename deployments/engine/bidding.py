@@ -36,6 +36,11 @@ from node.wake import NETWORK, node_queue, wake
 PREPARE_NETWORK = "workers.tasks.execute.prepare"
 
 
+def won_by(providers: Mapping[str, Node]) -> Won:
+    """Return the end of a round in which each ensemble node got its node."""
+    return Won({name: Machine(id=one.pk, name=one.name, site=one.site) for name, one in providers.items()})
+
+
 class Bidder:
     """Asks for the bids of one deployment and commits them, within one transaction."""
 
@@ -70,14 +75,9 @@ class Bidder:
             rounds.round_end(request, now)
         if not decided.placement.complete:
             lines = decided.reasons + rounds.reasons_of(request)
-            return self._unplaced(facts, ensemble, decided.placement.missing, lines, now)
+            return self.unplaced(facts, ensemble, decided.placement.missing, lines, now)
         self._winners = decided.winners
-        return Won(
-            {
-                name: Machine(id=one.pk, name=one.name, site=one.site)
-                for name, one in decided.providers.items()
-            }
-        )
+        return won_by(decided.providers)
 
     def commit(self, facts: Facts, action: Commit, now: datetime) -> Uncommitted | None:
         """Commit the winning bids of this site, and ask the other sites to commit theirs."""
@@ -130,7 +130,7 @@ class Bidder:
             return None
         if not queue.asks_others(deployment, requested):
             lines = [one for many in found.values() for one in many]
-            return self._unplaced(facts, ensemble, tuple(found), lines, now)
+            return self.unplaced(facts, ensemble, tuple(found), lines, now)
         # It asks again after each pause, and once before it gives up.
         due = time_is_up(facts, now) or queue.ask_due(now, deployment.queued_at, facts.asked_at)
         return None if self._has_room or due else Waiting()
@@ -156,9 +156,10 @@ class Bidder:
             wake(rounds.COLLECT, request.pk, queue=NETWORK)
         return request, answers
 
-    def _unplaced(
+    def unplaced(
         self, facts: Facts, ensemble: Ensemble, nodes: tuple[str, ...], lines: list[Line], now: datetime
     ) -> Unplaced:
+        """Return how it stands when these ensemble nodes have no bid, for the reasons `lines`."""
         deployment = self._deployment
         if not facts.launching:
             return Unplaced(nodes, tuple(lines))

@@ -68,7 +68,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         instances=tuple(_as_known_there(one, parts) for one in instances) if parts else instances,
         parts=parts,
         job=_job(deployment) if deployment.site else None,
-        predecessors=_predecessors(deployment),
+        predecessors=predecessors_of(deployment),
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -218,7 +218,8 @@ def _job(deployment: Deployment) -> Job:
     )
 
 
-def _predecessors(deployment: Deployment) -> tuple[Predecessor, ...]:
+def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
+    """Return the unfinished deployments that one replaces."""
     if not deployment.predecessors:
         return ()
     whole = models.Part.objects.filter(deployment=OuterRef("pk"), whole=True).exclude(state=PartState.ENDED)

@@ -6,11 +6,11 @@ from typing import Any
 
 from pydantic import Field
 
-from deployments.messages import NewDeploymentRequest
+from deployments.engine.preview import launch_of
+from deployments.messages import NewDeploymentRequest, PlannedAction
 from deployments.placement.plan import plan
 from deployments.secret.services import demand_secrets
-from deployments.services.submit import name_of, read_given
-from deployments.volume.services import volumes_adopted
+from deployments.services.submit import read_given
 from deployments.volume.told import volumes_told
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -23,6 +23,10 @@ class PlanResponse(Message):
     placeable: bool
     would_queue: bool = Field(description="It does not fit now, but may fit later: `Queue` helps.")
     ahead: int = Field(description="Number of deployments that are ahead in the queue.")
+    actions: list[PlannedAction] = Field(
+        default_factory=list,
+        description="What the engine would do with these bids, in its order, if every node does what it is asked.",
+    )
     placements: list[dict[str, Any]] = Field(
         description="subject (ensemble node), peer, site (DID; empty: this site), site_name, cost, terms (its parts), "
         "price (for an hour), why, allocations, resources, ports."
@@ -52,7 +56,7 @@ class PlanResponse(Message):
 
 @behavior("/dms/node/deployment/plan", request=NewDeploymentRequest, response=PlanResponse)
 def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
-    """Plan a deployment without submitting it: return where it would run now, or every reason why it cannot."""
+    """Plan a deployment without submitting it: return the engine's actions, and its place or why it has none."""
     usage = usage_of(call.node)
     given = read_given(request.ensemble, strict=request.strict)
     demand_secrets(call.invoker, given.parsed.required())
@@ -63,19 +67,19 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         usage=usage,
         name=request.name,
         replace_same=request.replace,
+        queue_wanted=request.queue,
     )
-    config = volumes_adopted(call.invoker, given.parsed.required())
+    config, called = made.trial.ensemble, made.trial.deployment.name
     return PlanResponse(
         placeable=made.placeable,
         would_queue=made.would_queue,
         ahead=made.ahead,
+        actions=launch_of(made.trial, call.now),
         placements=made.placements,
         reasons=made.reasons,
         allocations=made.allocations,
         totals=made.totals,
         price=made.price.document(),
         warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
-        volumes=[
-            told.document() for told in volumes_told(call.invoker, config, name_of(config, request.name))
-        ],
+        volumes=[told.document() for told in volumes_told(call.invoker, config, called)],
     )

@@ -1,4 +1,7 @@
-"""The plan for an ensemble: its placement now, the free resources, and every reason against it. Stores nothing."""
+"""The bids for an ensemble that is not submitted: its placement now, and every reason against it. Stores nothing.
+
+`engine.preview` says what the engine would do with them.
+"""
 
 from __future__ import annotations
 
@@ -26,6 +29,7 @@ from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, s
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
+from deployments.models import Deployment
 from deployments.placement.services.choice import (
     Priced,
     cheapest_first,
@@ -42,10 +46,11 @@ from deployments.placement.services.edges import links_between
 from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
 from deployments.rules.machines import apart_warnings, one_machine_reasons
-from deployments.rules.reasons import Line, complete, line, may_pass
-from deployments.services.submit import Given, name_of, read_given
-from deployments.volume.places import request_for
-from deployments.volume.services import unfinished_called, volumes_adopted
+from deployments.rules.reasons import Line, complete, line
+from deployments.services.submit import Given, bound_runtime, name_of, read_given
+from deployments.services.succession import namesakes
+from deployments.volume.places import request_of
+from deployments.volume.services import volumes_adopted
 from node.capability.rules.comparator import Compared
 from node.capability.rules.money import Money, Total
 from node.machine.rules.resources import sum_of
@@ -139,9 +144,22 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
 
 
 @dataclass(frozen=True, slots=True)
+class Trial:
+    """A bidding round for a deployment that has no row. `lines` say why the `missing` ensemble nodes got no node."""
+
+    deployment: Deployment
+    ensemble: Ensemble
+    providers: Mapping[str, Node]
+    missing: tuple[str, ...]
+    lines: list[Line]
+    forbidden: str  # why its submission would be refused
+
+
+@dataclass(frozen=True, slots=True)
 class Plan:
     """The plan for an ensemble. `would_queue`: it does not fit now, but may fit later."""
 
+    trial: Trial
     placeable: bool
     would_queue: bool
     ahead: int
@@ -162,6 +180,7 @@ def plan(
     own_site: bool = False,
     name: str = "",
     replace_same: bool = False,
+    queue_wanted: bool = False,
 ) -> Plan:
     """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
 
@@ -169,11 +188,20 @@ def plan(
     `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
     """
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config = volumes_adopted(owner, given.parsed.required())
-    ahead = queue.ahead_of(node, bidding.demand_of(config), owner=owner)
-    called = name_of(config, name)
-    before = list(unfinished_called(owner, called).values_list("pk", flat=True)) if replace_same else []
-    requested = request_for(owner, config, called, before)
+    config, _ = bound_runtime(owner, volumes_adopted(owner, given.parsed.required()))
+    called, demand = name_of(config, name), bidding.demand_of(config)
+    before = list(namesakes(owner, called).values_list("pk", flat=True)) if replace_same else []
+    deployment = Deployment(
+        id=NOBODY,
+        owner=owner,
+        orchestrator=node,
+        name=called,
+        predecessors=before,
+        demand=demand.document(),
+        queue_wanted=queue_wanted,
+    )
+    ahead = queue.ahead_of(node, demand, owner=owner, deployment=deployment)
+    requested = request_of(deployment, config)
     priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
     until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
     links = links_between(config, cheapest_first(config, priced), NOBODY, until, light_limits(priced))
@@ -183,29 +211,26 @@ def plan(
     placement, disputes = explain_conflict(problem, placement, [item.terms.beside for item in priced])
     placed = _Placed(config, nodes, problem.offers, explain(problem, placement), priced)
     refused = quota_reasons(
-        owner,
-        bidding.demand_of(config),
-        succeeds=called if replace_same else "",
-        predecessors=before,
-        running_time_s=config.max_runtime_s or None,
+        owner, demand, succeeds=called, predecessors=before, running_time_s=config.max_runtime_s or None
     )
+    missing, lines = placement.missing, disputes + lines
     reasons = [line(item, peer=node.name) for item in refused]
-    forbidden = bool(reasons)
-    reasons += disputes
     if not placement.complete:
-        reasons += lines + one_machine_reasons(config, placement.missing, lines)
-    waits = not forbidden and not any(bidding.offers(node, requested, None, owner=owner, empty=True).values())
+        reasons += lines + one_machine_reasons(config, missing, lines)
+    providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
     return Plan(
-        placeable=placement.complete and not forbidden,
-        would_queue=bool(reasons) and (waits or (not forbidden and may_pass(placement.missing, lines))),
+        trial=Trial(deployment, config, providers, missing, lines, "; ".join(one.message for one in refused)),
+        placeable=placement.complete and not refused,
+        would_queue=not (placement.complete or refused)
+        and queue.can_wait(deployment, config, missing, lines),
         ahead=ahead.total,
         placements=[placed.document(name, key) for name, key in placement.providers.items()],
         reasons=reasons,
         allocations=[
             _need(name, item, config) for name, spec in config.nodes.items() for item in spec.allocations
         ],
-        totals={"needed": sum_of(bidding.demand_of(config).parts).view()} | view,
+        totals={"needed": sum_of(demand.parts).view()} | view,
         price=Total.of(placed.price(name, key) for name, key in placement.providers.items())
         if placement.complete
         else Total(),

@@ -18,7 +18,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
-from deployments.bids.services.predecessors import claimant_for, claimant_of
+from deployments.bids.services.predecessors import claimant_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment
 from deployments.remote.volume.selectors import name_of
@@ -154,12 +154,9 @@ def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:
     ]
 
 
-def request_for(
-    owner: Identity, ensemble: Ensemble, called: str, predecessors: Collection[str] = ()
-) -> Requested:
+def request_for(owner: Identity, ensemble: Ensemble, called: str) -> Requested:
     """Return the bid request for an ensemble that would be the owner's deployment with the name `called`."""
-    asked = replace(Requested.of(ensemble), claimant=claimant_for(owner.pk, "", predecessors))
-    return _held(asked, places_of(owner, ensemble, called))
+    return _held(Requested.of(ensemble), places_of(owner, ensemble, called))
 
 
 def request_of(deployment: Deployment, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:

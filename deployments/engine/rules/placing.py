@@ -83,7 +83,9 @@ def _wait(facts: Facts, unplaced: Unplaced, now: datetime) -> Iterator[Action]:
     if (action := queueing(facts, unplaced, now)) is None:
         return
     if unplaced.may_wait and any(one.whole and not one.stopping for one in facts.predecessors):
-        yield StopPredecessors("a site of an earlier release has room only once the former version has ended")
+        yield StopPredecessors(
+            "the replacement is stop-first: a site of an earlier release has room only afterwards"
+        )
     yield action
 
 

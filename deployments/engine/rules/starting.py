@@ -36,7 +36,15 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
         yield Prepare("what they replace still runs", held)
     prepared = not facts.missing and all(one.prepared for one in facts.active)
     if prepared and any(not one.stopping for one in facts.predecessors):
-        yield StopPredecessors("its successor is prepared")
+        whole = ", ".join(
+            sorted({facts.parts[one.site].name for one in facts.active if _unpreparable(facts, one)})
+        )
+        first = f"the replacement is stop-first: {whole} runs an earlier release, which prepares nothing"
+        yield StopPredecessors(first if whole else "its successor is prepared")
+
+
+def _unpreparable(facts: Facts, one: Instance) -> bool:
+    return bool(one.site) and facts.parts[one.site].whole
 
 
 def start(facts: Facts, now: datetime) -> Iterator[Action]:

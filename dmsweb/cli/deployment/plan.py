@@ -1,12 +1,16 @@
-"""`plan` and `drain`: show where an ensemble would run now, and stop a node from taking new work."""
+"""`plan` and `drain`: show what the engine would do, and stop a node from taking new work."""
 
 from __future__ import annotations
 
+import os
+import shlex
 from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, about, verb
 from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
@@ -39,23 +43,39 @@ def _drain_line(answer: dict[str, Any]) -> str:
     return f"draining: {answer['Allocations']} allocations still run{stopping}; {DMS} get nodes shows when it is done"
 
 
-@verb("plan", help="Show where an ensemble would run if you deployed it now, or every reason why it cannot.")
+@verb(
+    "plan",
+    help="Show what the site would do with an ensemble now, and where it would run or why it cannot. "
+    "For a DEPLOYMENT, show its next step and what it waits for.",
+)
+@click.argument("deployment", default="", shell_complete=deployment_names)
 @source_options
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
-@click.option("--replace", is_flag=True, help="Count what your deployments of the same name hold as free.")
+@click.option("--name", default="", help="Name of the deployment, as for deploy.")
+@click.option("--queue", is_flag=True, help="Plan as for deploy --queue.")
+@click.option("--replace", is_flag=True, help="Plan as for deploy --replace.")
 def plan(
     session: Session,
+    deployment: str,
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
     strict: bool,
+    name: str,
+    queue: bool,
     replace: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the ensemble cannot be placed now."""
+    if deployment:
+        if any((files, profiles, env_files, strict, name, queue, replace)):
+            raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
+        _next_step(session, deployment)
+        return
     text, warnings = text_of(
         session, Source(files, profiles, env_files), Luggage(site=session), strict=strict
     )
-    made = session.call("/dms/node/deployment/plan", {"Ensemble": text, "Replace": replace})
+    asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace}
+    made = session.call("/dms/node/deployment/plan", {key: value for key, value in asked.items() if value})
     tell_placement(session, made.get("warnings", []))
     answer = {"warnings": warnings} | made
     tell_volumes(session, answer.get("volumes", []))
@@ -64,7 +84,31 @@ def plan(
         session.exit(EXIT_FAILED)
 
 
+def _next_step(session: Session, deployment: str) -> None:
+    try:
+        answer = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
+    except Refusal as refusal:
+        if refusal.code == "not_found" and os.path.isfile(deployment):  # noqa: PTH113  # Path raises for long names
+            refusal.hint = f"for a file, write {DMS} plan -f {shlex.quote(deployment)}"
+        raise
+
+    def people(out: Output) -> None:
+        _action_lines(out, answer["Plan"]["actions"])
+        if not answer["Plan"]["actions"]:
+            out.line(f"nothing to do now: it is {answer['Status']}")
+        for what in answer["Plan"]["waits_for"]:
+            out.line(f"waits for {what}")
+
+    session.show(answer, people)
+
+
+def _action_lines(out: Output, actions: list[dict[str, str]]) -> None:
+    for number, one in enumerate(actions, 1):
+        out.line(f"{number}. {one['action']}{' ' if one['subject'] else ''}{one['subject']}: {one['reason']}")
+
+
 def _plan_lines(out: Output, answer: dict[str, Any]) -> None:
+    _action_lines(out, answer.get("actions", []))  # releases before 0.3 name none
     if answer["placeable"]:
         rows = [
             [

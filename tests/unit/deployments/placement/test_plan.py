@@ -2,30 +2,40 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
 from django.apps import apps
+from django.utils import timezone
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
+from deployments.allocation.services.lifecycle import allocation_prepared
+from deployments.engine import advance
 from deployments.engine.advance import deployment_advance
+from deployments.engine.preview import launch_of
+from deployments.models import Allocation, Deployment
+from deployments.placement.plan import plan
+from deployments.quota.services import quota_set
 from deployments.rules import states
 from deployments.rules.reasons import MEMBERS
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
-from node.models import Node, Onboarding, PortReservation, Reservation, UsageSample
+from node.models import Node, Onboarding, Peer, PortReservation, Reservation, UsageSample
 from node.outside import OUTSIDE
+from node.peers.services.peers import peer_learn
 from tests.support.examples import examples
 from tests.unit.deployments import world
 from tests.unit.deployments.world import GIB
+from tests.unit.node.other_site import Other
 
 pytestmark = pytest.mark.django_db
 DOCKER: dict[str, Any] = {"executor": "docker", "execution": {"type": "docker", "image": "x"}}
-PLAN = "/dms/node/deployment/plan"
+PLAN, STATUS = "/dms/node/deployment/plan", "/dms/node/deployment/status"
 
 
 def rows() -> dict[str, list[Any]]:
@@ -42,8 +52,17 @@ def sized(cores: float, ram: int = GIB, disk: int = GIB, **more: Any) -> dict[st
     return world.allocation("service", resources=resources, **more)
 
 
-def ask(node: Node, who: Identity, tree: dict[str, Any]) -> dict[str, Any]:
-    return invoke(identity=who, path=PLAN, payload={"Ensemble": tree}, source="rest", node=node).wire()
+def ask(node: Node, who: Identity, tree: dict[str, Any], **more: Any) -> dict[str, Any]:
+    return invoke(identity=who, path=PLAN, payload={"Ensemble": tree} | more, source="rest", node=node).wire()
+
+
+def next_step(node: Node, who: Identity, key: str) -> dict[str, Any]:
+    payload = {"ID": key, "IncludePlan": True}
+    return invoke(identity=who, path=STATUS, payload=payload, source="rest", node=node).wire()["Plan"]
+
+
+def verbs(answer: dict[str, Any]) -> list[str]:
+    return [f"{one['action']} {one['subject']}".strip() for one in answer["actions"]]
 
 
 @pytest.fixture(autouse=True)
@@ -167,26 +186,124 @@ def test_plan_and_reality_agree(held, asked, split: bool, drained: bool, queue: 
         where["allocations"].append(f"a{number}")
         where["ports"].append({"public": port, "private": 80, "allocation": f"a{number}"})
     try:
-        answer = _planned(node, owner, tree)
+        answer = plan(owner=owner, node=node, ensemble=tree, queue_wanted=queue)
     except Refusal as refusal:
         assert refusal.code == "invalid_ensemble"
         return
+    last = launch_of(answer.trial, timezone.now())[-1]
     deployment = world.submit(node, owner, tree, queue=queue)
     reached = deployment_advance(deployment.pk)
     deployment.refresh_from_db()
     assert answer.placeable == (reached == states.PROVISIONING), (answer.reasons, deployment.reason)
     if answer.placeable:
+        assert last.action == "start"
         return
+    assert (last.action, last.reason) == (
+        "fail" if deployment.failure else "wait in the queue",
+        deployment.reason,
+    )
     assert deployment.reasons == answer.reasons
     assert all(reason[name] for reason in answer.reasons for name in ("needed", "available", "hint"))
     assert (reached == states.PREPARING) == (queue and answer.would_queue)
     assert Onboarding.objects.filter(node=node).exists()
 
 
-def _planned(node: Node, owner: Identity, tree: dict[str, Any]) -> Any:
-    from deployments.placement.plan import plan
+def test_the_actions_are_those_that_the_engine_then_applies(node, alice, monkeypatch) -> None:
+    tree = world.ensemble({"web": sized(1, depends_on=["db"]), "db": sized(1)}, metadata={"name": "shop"})
+    old = world.submit(node, alice, tree)
+    run_to_rest(old)
+    before = rows()
+    answer = ask(node, alice, tree, Replace=True)
+    assert rows() == before
+    assert verbs(answer) == [
+        "ask for bids for web, db",
+        "commit web, db",
+        "prepare here.db, here.web",
+        "stop the former version",
+        "switch over to here.db, here.web",
+        "start here.db",
+        "start here.web",
+    ]
+    new, applied, real = world.submit(node, alice, tree, replace_same=True), [], advance.apply
 
-    return plan(owner=owner, node=node, ensemble=tree)
+    def watched(deployment, made, *more):
+        applied.extend(made.actions if deployment == new else ())
+        return real(deployment, made, *more)
+
+    monkeypatch.setattr(advance, "apply", watched)
+    run_to_rest(new, old)
+    assert answer["actions"] == [
+        {"action": one.verb, "subject": one.subject, "reason": one.reason} for one in applied
+    ]
+
+
+def run_to_rest(new: Deployment, *others: Deployment) -> None:
+    """Do what the workers do, until the deployment runs."""
+    for _ in range(8):
+        for row in Allocation.objects.filter(status__in=("pending", "running")):
+            if row.stopping:
+                world.ended(row, "stopped")
+            elif row.execution_id:
+                world.started(row)
+            elif row.desired == states.Desired.STANDBY:
+                allocation_prepared(row)
+        for one in others:
+            deployment_advance(one.pk)
+        if deployment_advance(new.pk) == states.RUNNING:
+            return
+    raise AssertionError("it does not run")
+
+
+def test_a_version_that_does_not_fit_fails_or_waits_and_stops_nothing(node, alice) -> None:
+    old = world.submit(node, alice, world.ensemble({"web": sized(1)}))
+    run_to_rest(old)
+    run_to_rest(world.submit(node, alice, world.ensemble({"other": sized(1)})))
+    larger = world.ensemble({"web": sized(2)})
+    failing = ask(node, alice, larger, Replace=True)
+    assert verbs(failing) == ["ask for bids for web", "fail"]
+    assert failing["actions"][-1]["reason"].endswith(f"web ({old.pk[:8]}) keeps running")
+    assert verbs(ask(node, alice, larger, Replace=True, Queue=True))[1:] == ["wait in the queue"]
+
+
+def test_a_quota_ends_the_plan_before_any_bid(node, alice) -> None:
+    quota_set(alice, {"cpu_centicores": 10})
+    (only,) = ask(node, alice, world.ensemble({"web": sized(1)}))["actions"]
+    assert (only["action"], "quota of cores" in only["reason"]) == ("fail", True)
+
+
+@pytest.mark.parametrize(("release", "stop_first"), [("0.2.0", True), ("0.3.0", False)])
+def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
+    node, alice, release, stop_first
+) -> None:
+    tree = world.ensemble({"web": sized(1)})
+    run_to_rest(world.submit(node, alice, tree))
+    peer = peer_learn(Other().record(), Peer.Via.JOINED)
+    Peer.objects.update(version=release)
+    trial = plan(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
+    elsewhere = replace(trial, providers={"here": Node(site=peer.did, name="there")})
+    reasons = {one.action: one.reason for one in launch_of(elsewhere, timezone.now())}
+    assert list(reasons)[2:5] == ["prepare", "stop the former version", "switch over to"]
+    assert ("stop-first" in reasons["stop the former version"]) == stop_first
+
+
+def test_the_plan_of_a_deployment_is_its_next_step_and_what_it_waits_for(node, alice) -> None:
+    deployment = world.submit(node, alice, world.ensemble({"web": sized(1)}))
+    before = rows()
+    assert verbs(next_step(node, alice, "web")) == ["ask for bids for web"]
+    assert rows() == before
+    deployment_advance(deployment.pk)
+    assert next_step(node, alice, "web") == {"actions": [], "waits_for": ["the start of here.web"]}
+    run_to_rest(deployment)
+    assert next_step(node, alice, "web") == {"actions": [], "waits_for": []}
+    new = world.submit(node, alice, world.ensemble({"web": sized(1)}), replace_same=True)
+    deployment_advance(new.pk)
+    assert next_step(node, alice, new.pk)["waits_for"] == ["the preparation of here.web"]
+    allocation_prepared(new.allocations.get())
+    step = next_step(node, alice, new.pk)
+    assert (verbs(step), step["waits_for"]) == (
+        ["stop the former version"],
+        [f"the end of web ({deployment.pk[:8]})"],
+    )
 
 
 def test_a_placement_says_its_site_what_it_costs_and_why(node: Node, alice: Identity) -> None:

@@ -1,0 +1,109 @@
+"""What `reconcile` would do with a deployment, and what it waits for. It is pure, and decides nothing itself."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Final
+
+from deployments.engine.facts import Facts, Instance, Part, Unplaced, Won
+from deployments.engine.plan import Action, AskForBids, Commit
+from deployments.engine.reconcile import reconcile
+from deployments.engine.rules.groups import grouped
+from deployments.engine.rules.parts import awaited
+from deployments.engine.rules.wording import place_of
+from deployments.rules.states import AllocationStatus, Desired, PartState
+
+# Each step reads all instances, and a chain of dependencies takes one step for each of them.
+STEPS_MAX: Final = 64
+
+
+def forecast(
+    facts: Facts, bids: Won | Unplaced, levels: Mapping[str, int], sites: Mapping[str, Part], now: datetime
+) -> Iterator[Action]:
+    """Yield the actions of a launch with these bids, if every node then does what it is asked.
+
+    `levels` has the level of each allocation, and `sites` the parts that a commit would open.
+    """
+    for _ in range(STEPS_MAX):
+        plan = reconcile(facts, now)
+        if not plan.actions and facts == _obeyed(facts):
+            return
+        yield from plan.actions
+        facts = _obeyed(plan.expected)
+        for action in plan.actions:
+            if isinstance(action, AskForBids):
+                facts = replace(facts, round=facts.round + 1, bidding=bids)
+            elif isinstance(action, Commit):
+                facts = replace(facts, instances=_held(facts, action, levels), parts=sites, bidding=None)
+
+
+def _held(facts: Facts, commit: Commit, levels: Mapping[str, int]) -> tuple[Instance, ...]:
+    return tuple(
+        Instance(
+            key=name,
+            name=name,
+            node=(wanted := facts.version[name]).node,
+            machine=commit.machines[wanted.node],
+            round=facts.round,
+            hash=wanted.hash,
+            level=levels[name],
+            desired=Desired.HOLD,
+        )
+        for name in sorted(commit.names, key=levels.__getitem__)
+    )
+
+
+def _obeyed(facts: Facts) -> Facts:
+    """Return the facts once all that was asked for has happened. A queued deployment's turn cannot be foreseen."""
+
+    def done(one: Instance) -> Instance:
+        if one.desired is Desired.STANDBY:
+            return replace(one, prepared=True)
+        starts = one.begun or (one.site and one.desired is Desired.RUN)
+        return replace(one, status=AllocationStatus.RUNNING) if starts else one
+
+    return replace(
+        facts,
+        instances=tuple(map(done, facts.instances)),
+        parts={site: replace(one, observed_generation=one.generation) for site, one in facts.parts.items()},
+        predecessors=tuple(one for one in facts.predecessors if facts.queued or not one.stopping),
+    )
+
+
+def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
+    """Yield what has to happen outside the engine before it can go on."""
+    if facts.ended:
+        return
+    if facts.missing and facts.desired is Desired.RUN:
+        why = f" ({facts.reason})" if facts.reason else ""
+        yield f"a place for {', '.join(facts.nodes_of(facts.missing))}{why}"
+    yield from (f"the end of {one}" for one in facts.predecessors if one.stopping)
+    for what, instances in grouped(facts.live, _lacks).items():
+        if what:
+            yield what.format(", ".join(map(str, instances)))
+    for part in facts.parts.values():
+        behind = part.state is not PartState.ENDED and part.observed_generation < part.generation
+        if part.lost_at is None and (behind or awaited(part, now)):
+            yield f"the answer of {part.name}" + (f" ({part.trouble})" if part.trouble else "")
+    yield from dict.fromkeys(
+        f"the return of {place_of(facts, one)}" for one in facts.live if _away(facts, one)
+    )
+
+
+def _lacks(one: Instance) -> str:
+    """Return what is awaited of a live instance, with `{}` for its name; "" if nothing is."""
+    if not one.active:
+        return "the end of {}"
+    if one.desired is Desired.STANDBY:
+        return "" if one.prepared else "the preparation of {}"
+    if one.status is AllocationStatus.PENDING:
+        return "the start of {}" if one.begun or (one.site and one.desired is Desired.RUN) else ""
+    if one.ready:
+        return ""
+    return "the completion of {}" if one.awaited_to_end else "a passed health check of {}"
+
+
+def _away(facts: Facts, one: Instance) -> bool:
+    return bool(facts.parts[one.site].lost_at if one.site else one.machine.lost_at or one.machine.offline)

@@ -1,0 +1,58 @@
+"""The engine's plans for people: for an ensemble that is not submitted, and for a deployment. Writes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from datetime import datetime, timedelta
+
+from django.db import transaction
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.bids.services.rounds import changes_parts
+from deployments.engine.bidding import Bidder, won_by
+from deployments.engine.facts import Facts, Part, Unplaced, Won
+from deployments.engine.forecast import forecast, waits_for
+from deployments.engine.observe import observe, predecessors_of
+from deployments.engine.plan import Action
+from deployments.engine.reconcile import reconcile
+from deployments.ensemble import levels
+from deployments.messages import NextStep, PlannedAction
+from deployments.models import Deployment
+from deployments.placement.plan import Trial
+from deployments.rules.versions import outline
+from node.peers.selectors.names import SiteNames
+
+
+def launch_of(trial: Trial, now: datetime) -> list[PlannedAction]:
+    """Return what the engine would do with the deployment and the bids of a trial."""
+    deployment = trial.deployment
+    facts = Facts(
+        id=deployment.pk,
+        version=outline(trial.ensemble),
+        predecessors=predecessors_of(deployment),
+        changed_at=now,
+        begun_at=now,
+        deadline_at=now + timedelta(seconds=NUMBERS.deployment_deadline_s),
+        queue_wanted=deployment.queue_wanted,
+        forbidden=trial.forbidden,
+    )
+    bids: Won | Unplaced = won_by(trial.providers)
+    if trial.missing:
+        bids = Bidder(deployment).unplaced(facts, trial.ensemble, trial.missing, trial.lines, now)
+    names = SiteNames()
+    sites = {
+        site: Part(site=site, name=names.name(site), whole=not changes_parts(site), heard_at=now)
+        for site in {node.site for node in trial.providers.values()} - {""}
+    }
+    return _shown(forecast(facts, bids, levels(trial.ensemble), sites, now))
+
+
+def next_step_of(deployment: Deployment, now: datetime) -> NextStep:
+    """Return the actions of the engine's next step, and what it then waits for."""
+    with transaction.atomic():  # `observe` locks the rows of lost nodes
+        plan = reconcile(observe(deployment, now), now)
+    return NextStep(actions=_shown(plan.actions), waits_for=list(waits_for(plan.expected, now)))
+
+
+def _shown(actions: Iterable[Action]) -> list[PlannedAction]:
+    return [PlannedAction(action=one.verb, subject=one.subject, reason=one.reason) for one in actions]
