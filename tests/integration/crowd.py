@@ -39,7 +39,7 @@ def shut_down_and_advance(deployment: str) -> None:
     from deployments.engine.advance import deployment_advance
     from deployments.models import Deployment
 
-    Deployment.objects.filter(pk=deployment).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment).update(desired="stop")
     deployment_advance(deployment)
 
 

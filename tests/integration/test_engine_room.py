@@ -101,13 +101,13 @@ def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
 def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:
     row = started(node, "service", "sleep", "600")
     assert status_of(row) == states.RUNNING
-    assert under_way(node) == []
-    Deployment.objects.filter(pk=row.deployment_id).update(stop_wanted=True)
-    assert under_way(node) == [row.deployment_id]
+    assert under_way(node, timezone.now()) == []
+    Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
+    assert under_way(node, timezone.now()) == [row.deployment_id]
     reconciliation.take_up(node)
     reconciliation.take_up(node)
     assert status_of(row) == states.COMPLETED
-    assert under_way(node) == []
+    assert under_way(node, timezone.now()) == []
 
 
 def test_what_has_passed_its_deadline_is_not_started_any_more(node: Node) -> None:
@@ -129,7 +129,7 @@ def test_each_allocation_is_told_to_stop_once(node: Node, monkeypatch: pytest.Mo
             woken.append(key)
 
     monkeypatch.setattr(lifecycle, "wake", wake)
-    Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     for row in deployment.allocations.all():
         deployment_advance(deployment.pk)
         run.allocation_stop(row.pk)
@@ -149,7 +149,7 @@ def test_what_never_ran_can_be_stopped_without_its_engine(
     row.refresh_from_db()
     assert (row.status, row.lease_until) == ("pending", None)
     assert row.progress.startswith("waiting: ")
-    Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
     run.allocation_stop(row.pk)
     assert status_of(deployment) == states.COMPLETED
@@ -163,7 +163,7 @@ def test_a_stop_that_waits_for_the_engine_says_so(node: Node, monkeypatch: pytes
     def away(*_: object) -> None:
         raise ExecutorError(Cause.ENGINE_UNREACHABLE, "the engine is away", transient=True)
 
-    Deployment.objects.filter(pk=row.deployment_id).update(stop_wanted=True)
+    Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     with monkeypatch.context() as patched:
         patched.setattr(executor, "stop", away)
         reconciliation.take_up(node)
@@ -257,7 +257,7 @@ def test_a_reader_that_comes_just_after_the_removal_gets_the_kept_log(
     def removed_meanwhile(*arguments: Any, **options: Any) -> Iterator[list[Piece]]:
         with monkeypatch.context() as patched:
             patched.setattr(executor, "pieces", real)
-            Allocation.objects.filter(pk=row.pk).update(stop_wanted=True)
+            Allocation.objects.filter(pk=row.pk).update(desired="stop")
             run.allocation_stop(row.pk)
         raise ExecutorError(Cause.GONE, "removed")
         yield []
@@ -295,7 +295,7 @@ def test_the_execution_is_gone_before_the_deployment_has_ended(
         return deployment_advance(deployment_id)
 
     monkeypatch.setattr(run, "advance", look)
-    Deployment.objects.filter(pk=row.deployment_id).update(stop_wanted=True)
+    Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     deployment_advance(row.deployment_id)
     run.allocation_stop(row.pk)
     assert seen == [State.GONE]

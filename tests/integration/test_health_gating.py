@@ -36,7 +36,12 @@ def test_what_depends_on_it_waits_until_it_is_healthy(site: Site) -> None:
     )
     site.until(lambda: "404" in row(deployment, "db").health_detail, "a first answer")
     db, app = row(deployment, "db"), row(deployment, "app")
-    assert (db.status, db.health, app.status, app.start_wanted) == ("running", "starting", "pending", False)
+    assert (db.status, db.health, app.status, bool(app.execution_id)) == (
+        "running",
+        "starting",
+        "pending",
+        False,
+    )
     deployment.refresh_from_db()
     assert deployment.status == states.PROVISIONING
 
@@ -143,7 +148,7 @@ def test_the_check_of_the_image_counts_without_one_in_the_ensemble(
         )
         site.until(lambda: row(deployment, "db").health == "unhealthy", "unhealthy")
         db, app = row(deployment, "db"), row(deployment, "app")
-        assert (db.status, app.start_wanted, row(deployment, "off").health) == ("running", False, "")
+        assert (db.status, bool(app.execution_id), row(deployment, "off").health) == ("running", False, "")
         assert db.health_detail.startswith("exit code 1 after ")
         site.docker.run_inside(db.execution_id, ["touch", "/tmp/well"], timeout_s=60, max_bytes=99)
         site.until(lambda: Deployment.objects.get(pk=deployment.pk).status == states.RUNNING, "Running")

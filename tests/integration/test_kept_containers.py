@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deployments.services.start import deployment_start
 from django.utils import timezone
 from docker import DockerClient
 
@@ -22,6 +21,7 @@ from deployments.engine.wishes import (
     allocation_restart_ask,
     allocation_start_ask,
     allocation_stop_ask,
+    deployment_start,
 )
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment

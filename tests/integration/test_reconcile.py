@@ -129,7 +129,7 @@ def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:
     row.refresh_from_db()
     assert row.status == "running"
     assert status_of(row) == states.RUNNING
-    Deployment.objects.filter(pk=row.deployment_id).update(stop_wanted=True)
+    Deployment.objects.filter(pk=row.deployment_id).update(desired="stop")
     reconciliation.take_up(node)
     reconciliation.take_up(node)
     row.refresh_from_db()

@@ -157,7 +157,7 @@ def test_a_restarted_worker_goes_on_counting() -> None:
 
 
 @pytest.mark.parametrize(
-    "changes", [{"stop_wanted": True}, {"status": "stopped"}, {"attempt": 2, "status": "pending"}]
+    "changes", [{"desired": "stop"}, {"status": "stopped"}, {"attempt": 2, "status": "pending"}]
 )
 def test_what_stops_is_neither_asked_nor_ended(changes: dict[str, Any]) -> None:
     bench = Bench()

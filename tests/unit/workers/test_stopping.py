@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from deployments.remote.services.shares import shares_due
 from django.utils import timezone
 
 from capabilities.key.rules.did import did_of
@@ -21,7 +20,8 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.rounds import rounds_uncollected
-from deployments.models import BidRequest, Share
+from deployments.models import BidRequest
+from deployments.remote.services.parts import parts_due
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
 from node.capability import benchmark
@@ -91,7 +91,7 @@ def test_a_share_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest
         )
         sites.step(share.pk)
     share.refresh_from_db()
-    assert (share.tries, share.trouble, list(shares_due(timezone.now()))) == (0, "", [share.pk])
+    assert (share.tries, share.trouble, list(parts_due(timezone.now()))) == (0, "", [share.pk])
     assert Peer.objects.get().state == peer.state
 
 

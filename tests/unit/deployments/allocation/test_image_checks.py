@@ -64,7 +64,7 @@ def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     # Unhealthy is not the end of it, but what depends on it goes on waiting.
     assert tell(deployment, "db", "unhealthy") == states.PROVISIONING
-    assert not deployment.allocations.get(name="web").start_wanted
+    assert not deployment.allocations.get(name="web").execution_id
     assert tell(deployment, "db", "healthy") == states.PROVISIONING
     start(deployment, "web")
     assert deployment_advance(deployment.pk) == states.RUNNING
@@ -80,7 +80,7 @@ def test_what_nothing_depends_on_holds_back_neither_others_nor_its_deployment() 
     start(deployment, "db")
     start(deployment, "slow", CHECK)
     deployment_advance(deployment.pk)
-    assert deployment.allocations.get(name="web").start_wanted
+    assert deployment.allocations.get(name="web").execution_id
     start(deployment, "web")
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert tell(deployment, "slow", "unhealthy") == states.RUNNING

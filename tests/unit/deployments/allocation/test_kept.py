@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from deployments.services.start import deployment_start
 from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.kept import kept_of
 from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import deployment_start
 from deployments.files.services import files_in_use
 from deployments.image.selectors import users_of
 from deployments.models import Allocation, Deployment
@@ -59,7 +59,7 @@ def running(node: Node, owner: Identity, ensemble: dict[str, Any]) -> Deployment
 
 def leaves(row: Allocation, size_bytes: int) -> None:
     """End an allocation on request, as a worker does that has measured its container."""
-    Allocation.objects.filter(pk=row.pk).update(stop_wanted=True)
+    Allocation.objects.filter(pk=row.pk).update(desired="stop")
     KeptContainer.objects.create(
         node=row.node,
         owner=row.owner,

@@ -182,7 +182,7 @@ def test_what_the_engine_ended_goes_on_though_it_is_to_stay_down() -> None:
     assert claimed(web)
     web.refresh_from_db()
     assert (web.status, web.attempt, web.attempts.get(number=2).scope) == ("pending", 2, None)
-    Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     db = deployment.allocations.get(name="db")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     db.refresh_from_db()
@@ -207,7 +207,7 @@ def test_a_task_that_completes_while_its_group_is_stopped_is_not_done_twice() ->
     deployment_advance(deployment.pk)
     world.ended(web, "killed", 137)
     job.refresh_from_db()
-    assert job.stop_wanted
+    assert job.stopping
     world.ended(job, "completed", 0)
     job.refresh_from_db()
     assert (job.status, job.attempt) == ("completed", 1)
@@ -220,12 +220,12 @@ def test_a_group_is_stopped_from_its_end_and_started_from_its_beginning() -> Non
     world.ended(db, "killed", 137)
     pauses_over()
     web.refresh_from_db()
-    assert web.stop_wanted
+    assert web.stopping
     assert not claimed(db)
     assert claimed(web)
     world.ended(web, "stopped", None)
     web.refresh_from_db()
-    assert (web.status, web.stop_wanted, web.attempt) == ("pending", False, 2)
+    assert (web.status, web.stopping, web.attempt) == ("pending", False, 2)
     pauses_over()
     assert not claimed(web)
     assert claimed(db)
@@ -275,10 +275,10 @@ def test_too_often_redeploys_everything_that_has_not_ended() -> None:
         pauses_over()
         assert world.started(web)
     db.refresh_from_db()
-    assert not db.stop_wanted
+    assert not db.stopping
     world.ended(web, "exit_code", 1)
     db.refresh_from_db()
-    assert (db.stop_wanted, db.restart_why) == (True, "with here.web: exit code")
+    assert (db.stopping, db.restart_why) == (True, "with here.web: exit code")
     world.ended(db, "stopped", None)
     pauses_over()
     for row in (db, web):
@@ -348,7 +348,7 @@ def test_too_often_tears_down_and_a_shutdown_during_the_pause_ends_well() -> Non
     other = deploy("one_for_one")
     web, db = other.allocations.get(name="web"), other.allocations.get(name="db")
     world.ended(web, "exit_code", 1)
-    Deployment.objects.filter(pk=other.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=other.pk).update(desired="stop")
     deployment_advance(other.pk)
     for row in (web, db):
         assert claimed(row)

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.db.models import F
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
@@ -118,7 +119,7 @@ def test_one_that_stays_down_is_said_while_the_others_run() -> None:
 
 def test_a_restart_by_hand_is_no_early_end() -> None:
     deployment = begun(web=service())
-    Allocation.objects.update(stop_wanted=True, restart_why="asked for by alice")
+    Allocation.objects.update(desired_attempt=F("attempt") + 1, desired_why="asked for by alice")
     assert world.ended(deployment.allocations.get(), "stopped")
     assert deployment_advance(deployment.pk) == states.RUNNING
     restart(deployment)

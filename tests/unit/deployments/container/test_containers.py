@@ -130,7 +130,7 @@ def test_stop_by_every_name_ends_its_deployment(place: Place, by: str) -> None:
     names = {"spelled": str(row), "container": container_name(place.node.identity.did, row.execution_id)}
     answer = place.ask(place.alice, "stop", ExecutionID=names.get(by) or getattr(row, by))
     assert answer == {"OK": True, "EnsembleID": row.deployment_id, "AllocationID": row.pk, "Error": ""}
-    assert Deployment.objects.get(pk=row.deployment_id).stop_wanted
+    assert Deployment.objects.get(pk=row.deployment_id).stopping
 
 
 def test_a_stranger_finds_nothing_and_stops_nothing(place: Place) -> None:
@@ -141,7 +141,7 @@ def test_a_stranger_finds_nothing_and_stops_nothing(place: Place) -> None:
         with pytest.raises(Refusal) as refused:
             place.ask(place.bob, "stop", ExecutionID=key)
         assert refused.value.status == 404
-    assert not Deployment.objects.get(pk=row.deployment_id).stop_wanted
+    assert not Deployment.objects.get(pk=row.deployment_id).stopping
 
 
 @pytest.mark.parametrize("key", ["database", "f00dfeed" * 8, "f00dfeedf00d"])
@@ -229,8 +229,8 @@ def test_one_of_several_allocations_is_stopped_alone(place: Place) -> None:
     deployment_advance(deployment.pk)
     assert place.ask(place.alice, "stop", ExecutionID=one.execution_id)["OK"]
     one.refresh_from_db()
-    assert one.stop_wanted
+    assert one.stopping
     two.refresh_from_db()
     deployment.refresh_from_db()
-    assert not two.stop_wanted
-    assert not deployment.stop_wanted
+    assert not two.stopping
+    assert not deployment.stopping

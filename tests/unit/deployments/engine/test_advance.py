@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from django.db import transaction
 from django.utils import timezone
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -14,11 +13,11 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
+from deployments.engine.observe import observe
+from deployments.engine.rules.wording import waited_for
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _notes
 from deployments.rules import states
-from deployments.services.deadlines import waited_for
-from deployments.services.timeline import IllegalArrow, move
 from node.models import PortReservation, Reservation
 from tests.support.examples import examples
 from tests.unit.deployments import world
@@ -31,7 +30,7 @@ def statuses(deployment: Deployment) -> list[str]:
 
 
 def shut_down(deployment: Deployment) -> None:
-    Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
 
 
 def test_a_task_goes_all_the_way() -> None:
@@ -39,7 +38,7 @@ def test_a_task_goes_all_the_way() -> None:
     deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
-    assert row.start_wanted
+    assert row.execution_id
     assert row.attempt == 1
     assert row.execution_id.endswith("-1")
     assert Reservation.objects.get().state == Reservation.State.COMMITTED
@@ -73,19 +72,22 @@ def migrating() -> Deployment:
     deployment_advance(deployment.pk)
     assert world.started(deployment.allocations.get(name="migrate"))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
-    assert not deployment.allocations.get(name="web").start_wanted
+    assert not deployment.allocations.get(name="web").execution_id
     return deployment
 
 
 def test_a_start_waits_until_a_task_has_completed() -> None:
     deployment = migrating()
     late = Deployment.objects.get(pk=deployment.pk)
-    assert "migrate had not completed, and others wait for it" in waited_for(late)[0]["message"]
+    assert (
+        "migrate had not completed, and others wait for it"
+        in waited_for(observe(late, timezone.now()))[0]["message"]
+    )
     assert _notes({}, [], list(late.allocations.all()), 2)["Provisioning"] == "until migrate has completed"
     assert world.ended(deployment.allocations.get(name="migrate"), "completed")
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     web = deployment.allocations.get(name="web")
-    assert web.start_wanted
+    assert web.execution_id
     assert world.started(web)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
@@ -95,7 +97,7 @@ def test_what_waits_for_a_task_that_never_completes_fails_with_it(cause: str) ->
     deployment = migrating()
     migrate = deployment.allocations.get(name="migrate")
     if cause == "stopped":
-        Allocation.objects.filter(pk=migrate.pk).update(stop_wanted=True)
+        Allocation.objects.filter(pk=migrate.pk).update(desired="stop")
     assert world.ended(migrate, cause, 1)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
@@ -116,12 +118,12 @@ def test_a_level_waits_for_the_one_before() -> None:
     deployment = world.submit(node, owner, tree)
     deployment_advance(deployment.pk)
     web, client = deployment.allocations.get(name="web"), deployment.allocations.get(name="client")
-    assert web.start_wanted
-    assert not client.start_wanted
+    assert web.execution_id
+    assert not client.execution_id
     world.started(web)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     client.refresh_from_db()
-    assert client.start_wanted
+    assert client.execution_id
     world.started(client)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
@@ -168,7 +170,7 @@ def test_a_failed_start_stops_the_rest_and_fails_with_the_reason() -> None:
     world.ended(bad, "image_missing", None)
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     good.refresh_from_db()
-    assert good.stop_wanted
+    assert good.stopping
     world.ended(good, "stopped", None)
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
@@ -203,19 +205,22 @@ def test_the_deadline_ends_what_does_not_start() -> None:
 
 @pytest.mark.parametrize("phase", [states.PREPARING, states.COMMITTING, states.PROVISIONING])
 @pytest.mark.parametrize("too_late", [False, True])
-def test_a_stop_and_a_deadline_free_everything_in_each_phase(phase: str, too_late: bool) -> None:
+def test_a_stop_and_a_deadline_free_everything_in_each_phase(
+    phase: str, too_late: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node, owner = world.make_node(), world.make_owner()
     docker = {"type": "docker", "image": "alpine:3"}
     tree = world.ensemble({"one": world.allocation("service", executor="docker", execution=docker)})
     tree["nodes"]["here"]["ports"] = [{"public": 0, "private": 80, "allocation": "one"}]
     deployment = world.submit(node, owner, tree)
-    with transaction.atomic():
-        if phase == states.COMMITTING:
-            move(deployment, phase, "the commit waits for another site")
-        elif phase == states.PROVISIONING:
+    if phase == states.COMMITTING:
+        with monkeypatch.context() as patch:
+            patch.setattr("deployments.engine.advance.STEPS_MAX", 2)  # as if it waited for another site
             assert deployment_advance(deployment.pk) == phase
-            deployment.allocations.update(start_wanted=False)  # like a level whose turn has not come
-    assert PortReservation.objects.exists() == (phase == states.PROVISIONING)
+    elif phase == states.PROVISIONING:
+        assert deployment_advance(deployment.pk) == phase
+        deployment.allocations.update(execution_id="")  # like a level whose turn has not come
+    assert PortReservation.objects.exists() == (phase != states.PREPARING)
     if too_late:
         late = timezone.now() - timedelta(seconds=1)
         Deployment.objects.filter(pk=deployment.pk).update(deadline_at=late)
@@ -233,16 +238,6 @@ def test_a_stop_and_a_deadline_free_everything_in_each_phase(phase: str, too_lat
     assert not Reservation.objects.exists()
     assert not PortReservation.objects.exists()
     assert not deployment.allocations.exclude(status="terminated").exists()
-
-
-def test_an_impossible_arrow_is_refused_and_a_lost_race_too() -> None:
-    node, owner = world.make_node(), world.make_owner()
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation()}))
-    with pytest.raises(IllegalArrow):
-        move(deployment, states.RUNNING, "no")
-    Deployment.objects.filter(pk=deployment.pk).update(status=states.COMMITTING)
-    with pytest.raises(IllegalArrow):
-        move(deployment, states.COMMITTING, "somebody was first")
 
 
 def test_invalid_and_forbidden_ensembles_are_refused_before_a_row_exists() -> None:
@@ -290,12 +285,12 @@ def test_any_order_of_reports_ends_clean(shapes: list[str], chained: bool, steps
         status = deployment_advance(deployment.pk)
         if status in states.TERMINAL:
             break
-        for row in deployment.allocations.filter(stop_wanted=True):
+        for row in deployment.allocations.filter(desired="stop"):
             world.ended(row, "stopped", None)
     deployment.refresh_from_db()
     assert deployment.status in states.TERMINAL
     moves = statuses(deployment)
-    assert all(states.legal(a, b) for a, b in zip(moves, moves[1:], strict=False))
+    assert all(b in states.ARROWS[a] for a, b in zip(moves, moves[1:], strict=False))
     assert not deployment.allocations.exclude(status__in=states.ALLOCATION_TERMINAL).exists()
     assert not Reservation.objects.filter(deployment_id=deployment.pk).exists()
     assert not PortReservation.objects.filter(node=node).exists()
@@ -307,7 +302,7 @@ def act(deployment: Deployment, step: str, index: int, cause: str) -> None:
     row = rows[index % len(rows)] if rows else None
     if step == "advance":
         deployment_advance(deployment.pk)
-    elif step == "start" and row is not None and row.start_wanted:
+    elif step == "start" and row is not None and bool(row.execution_id):
         world.started(row)
     elif step == "end" and row is not None and row.status == Allocation.Status.RUNNING:
         world.ended(row, cause, 1)
@@ -344,17 +339,17 @@ def test_the_sweep_passes_over_what_only_has_to_start() -> None:
     node = world.make_node()
     tree = {"first": world.allocation("service"), "later": world.allocation("service", depends_on=["first"])}
     deployment = world.submit(node, world.make_owner(), world.ensemble(tree))
-    assert under_way(node) == [deployment.pk]
+    assert under_way(node, timezone.now()) == [deployment.pk]
     deployment_advance(deployment.pk)
-    assert under_way(node) == [deployment.pk]  # the second one has not been asked to start
+    assert under_way(node, timezone.now()) == [deployment.pk]  # the second one has not been asked to start
     assert world.started(deployment.allocations.get(name="first"))
     deployment_advance(deployment.pk)
-    assert under_way(node) == [deployment.pk]  # the end of the first one would concern it
+    assert under_way(node, timezone.now()) == [deployment.pk]  # the end of the first one would concern it
     alone = world.submit(node, world.make_owner("bob"), world.ensemble({"one": world.allocation("service")}))
     deployment_advance(alone.pk)
-    assert alone.pk not in under_way(node)
+    assert alone.pk not in under_way(node, timezone.now())
     Deployment.objects.filter(pk=alone.pk).update(deadline_at=timezone.now())
-    assert alone.pk in under_way(node)
+    assert alone.pk in under_way(node, timezone.now())
 
 
 def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> None:
@@ -364,6 +359,6 @@ def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> No
     with django_assert_max_num_queries(43):
         assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
-    assert row.start_wanted and world.started(row)
+    assert row.execution_id and world.started(row)
     with django_assert_max_num_queries(7):
         assert deployment_advance(deployment.pk) == states.RUNNING

@@ -39,10 +39,10 @@ def test_a_restart_is_a_new_attempt_and_no_failure(site: Site) -> None:
     row = running(site)
     assert ask(site, site.alice, "restart", row.deployment_id)["OK"]
     row.refresh_from_db()
-    assert row.stop_wanted
+    assert row.stopping
     world.ended(row, "stopped", None)
     row.refresh_from_db()
-    assert (row.status, row.attempt, row.stop_wanted) == ("pending", 2, False)
+    assert (row.status, row.attempt, row.stopping) == ("pending", 2, False)
     assert Reservation.objects.get().state == Reservation.State.ALLOCATED
     second = row.attempts.get(number=2)
     assert second.why == "asked for by alice"
@@ -69,5 +69,5 @@ def test_a_stranger_finds_nothing(site: Site) -> None:
         ask(site, site.bob, "stop", row.deployment_id)
     assert refused.value.code == "not_found"
     row.refresh_from_db()
-    assert not row.stop_wanted
+    assert not row.stopping
     assert Deployment.objects.get().status == states.RUNNING

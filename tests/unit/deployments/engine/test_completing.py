@@ -55,7 +55,7 @@ def test_what_ended_with_0_is_done_and_the_others_go_on(policy: str) -> None:
     world.ended(seed, "completed")
     assert deployment_advance(deployment.pk) == states.RUNNING
     seed.refresh_from_db()
-    assert (seed.status, seed.reason, seed.start_wanted) == (Status.COMPLETED, "completed", True)
+    assert (seed.status, seed.reason, bool(seed.execution_id)) == (Status.COMPLETED, "completed", True)
     assert AllocationAttempt.objects.filter(allocation=seed).count() == 1
     assert list(Reservation.objects.values_list("allocation_id", flat=True)) == [web.pk]
 

@@ -12,9 +12,9 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.recovery import execution_id
 from deployments.engine.advance import deployment_advance
+from deployments.engine.due import on_lost_nodes
 from deployments.models import Allocation, Deployment, Job
-from deployments.nodes.services import redeploy
-from deployments.nodes.services.loss import node_beat, nodes_watch, not_redeployed, note_lost_nodes
+from deployments.nodes.services.loss import node_beat, not_redeployed, note_lost_nodes
 from deployments.rules import states
 from deployments.services.stop import stop_ask
 from node.models import Node, Reservation
@@ -66,20 +66,20 @@ def test_what_asks_for_it_is_placed_anew_once_the_machine_must_have_ended_it(
     lost = row.node
     (other,) = {node.pk for node in three[1:]} - {lost.pk}
     vanish(lost)
-    assert nodes_watch(timezone.now()) == []
+    assert on_lost_nodes(timezone.now()) == []
     assert deployment_advance(deployment.pk) == states.RUNNING
     long_gone(lost)
-    assert nodes_watch(timezone.now()) == [deployment.pk]
+    assert on_lost_nodes(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.UPDATING
     again = deployment.allocations.get()
-    assert (again.node_id, again.attempt, again.start_wanted) == (other, 2, True)
+    assert (again.node_id, again.attempt, bool(again.execution_id)) == (other, 2, True)
     assert again.execution_id == execution_id(again) != row.execution_id
     assert list(Reservation.objects.values_list("node_id", flat=True)) == [other]
     world.started(again)
     assert deployment_advance(deployment.pk) == states.RUNNING
-    assert nodes_watch(timezone.now()) == []
+    assert on_lost_nodes(timezone.now()) == []
     told = list(deployment.events.values_list("text", flat=True))
-    assert "redeploying here" in told
+    assert "placing here again" in told
     assert "here.one started (attempt 2)" in told
 
 
@@ -100,11 +100,10 @@ def test_a_machine_that_comes_back_in_that_moment_keeps_what_it_has(three: tuple
     deployment, row = running(three[0])
     vanish(row.node)
     long_gone(row.node)
-    lost = redeploy.lost_nodes(deployment)
-    assert lost == ["here"]
+    assert on_lost_nodes(timezone.now()) == [deployment.pk]
     node_beat(row.node, timezone.now())
-    assert redeploy.delete_lost(deployment, lost) == []
-    assert deployment.allocations.get().pk == row.pk
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert list(deployment.instances.values_list("pk", "status")) == [(row.pk, "running")]
 
 
 def test_it_waits_for_a_place_and_says_so(three: tuple[Node, Node, Node]) -> None:
@@ -117,7 +116,7 @@ def test_it_waits_for_a_place_and_says_so(three: tuple[Node, Node, Node]) -> Non
     assert deployment_advance(deployment.pk) == states.UPDATING
     deployment.refresh_from_db()
     assert "here cannot be placed now" in deployment.reason
-    assert not deployment.allocations.exists()
+    assert list(deployment.instances.values_list("status", "reason")) == [("failed", "node_lost")]
 
 
 def test_an_attempt_that_its_machine_killed_when_it_was_cut_off_is_followed_by_another(
@@ -166,42 +165,44 @@ def test_the_host_that_begins_stops_what_it_has_itself(three: tuple[Node, Node, 
     stop_ask(deployment, "shutdown")
     assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
     row.refresh_from_db()
-    assert (row.status, row.stop_wanted) == ("running", True)
+    assert (row.status, row.stopping) == ("running", True)
 
 
 def test_what_stays_on_a_machine_in_any_case_is_known_to_it(three: tuple[Node, Node, Node]) -> None:
-    moves, stays = running(three[0]), running(three[0], failure_recovery="restart")
-    known: dict[tuple[str, str], bool] = {}
-    found = [not_redeployed(node, known) for node in three]
+    _, stays = running(three[0]), running(three[0], failure_recovery="restart")
+    found = [not_redeployed(node) for node in three]
     assert set().union(*found) == {stays[1].pk}
-    assert known == {(moves[0].pk, "here"): True, (stays[0].pk, "here"): False}
 
 
-def job(row: Allocation, site: Identity, lease_s: float) -> None:
+def job(row: Allocation, site: Identity, lease_s: float, *, whole: bool) -> None:
     Deployment.objects.filter(pk=row.deployment_id).update(site=site.did)
-    Job.objects.create(deployment_id=row.deployment_id, site=site.did, epoch=1, lease_s=lease_s)
+    Job.objects.create(deployment_id=row.deployment_id, site=site.did, epoch=1, lease_s=lease_s, whole=whole)
 
 
+@pytest.mark.parametrize("whole", [False, True])
 def test_a_job_that_loses_its_machine_ends_so_that_its_orchestrator_places_it_anew(
     three: tuple[Node, Node, Node],
+    whole: bool,
 ) -> None:
     deployment, row = running(three[0])
-    job(row, world.make_owner("another site"), 30.0)
+    job(row, world.make_owner("another site"), 30.0, whole=whole)
     vanish(row.node)
-    assert nodes_watch(timezone.now()) == []
+    assert on_lost_nodes(timezone.now()) == []
     long_gone(row.node)
-    assert nodes_watch(timezone.now()) == []
+    assert on_lost_nodes(timezone.now()) == [deployment.pk]
     assert deployment_advance(deployment.pk) == states.FAILED
     deployment.refresh_from_db()
     assert deployment.reason == f"its node {row.node.name} is lost"
     row.refresh_from_db()
-    assert (row.status, row.reason) == ("terminated", "stopped")
+    assert (row.status, row.reason) == ("failed", "node_lost")
 
 
-def test_a_job_that_nobody_would_place_anew_waits_for_its_machine(three: tuple[Node, Node, Node]) -> None:
+@pytest.mark.parametrize("whole", [False, True])
+def test_a_job_that_nobody_would_place_anew_waits_for_its_machine(
+    three: tuple[Node, Node, Node], whole: bool
+) -> None:
     deployment, row = running(three[0], failure_recovery="stay_down")
-    job(row, world.make_owner("another site"), 0.0)
+    job(row, world.make_owner("another site"), 0.0, whole=whole)
     vanish(row.node)
     long_gone(row.node)
-    nodes_watch(timezone.now())
     assert deployment_advance(deployment.pk) == states.RUNNING

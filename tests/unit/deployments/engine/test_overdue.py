@@ -50,7 +50,7 @@ def test_an_attempt_is_overdue_after_its_own_time() -> None:
     assert overdue_allocations(node, row.started_at + timedelta(minutes=59)) == []
     ((executor, execution, why),) = overdue_allocations(node, row.started_at + timedelta(minutes=60))
     assert (executor, execution, "3600 s" in why) == (row.executor, row.execution_id, True)
-    Allocation.objects.filter(pk=row.pk).update(stop_wanted=True)
+    Allocation.objects.filter(pk=row.pk).update(desired="stop")
     assert overdue_allocations(node, row.started_at + timedelta(hours=2)) == []
 
 

@@ -86,7 +86,7 @@ def test_services_are_asked_to_stop_and_tasks_are_not(node, root) -> None:
     assert drain(node, root, Stop=True, Reason="moving")["Stopping"] == 1
     service.refresh_from_db()
     task.refresh_from_db()
-    assert (service.stop_wanted, task.stop_wanted) == (True, False)
+    assert (service.stopping, task.stopping) == (True, False)
     assert "moving" in service.events.get(kind="shutdown").text
     assert drain(node, root, Stop=True)["Stopping"] == 0
 

@@ -9,9 +9,10 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Identity
+from deployments.allocation.services.lifecycle import Ending, allocation_ended
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Deployment
-from deployments.nodes.services.guests import guests_leave
+from deployments.models import Deployment
+from deployments.nodes.services.guests import guests_due
 from deployments.rules import states
 from node.capability.rules.preferences import GUEST_HOURS, Facts, closes_at, compare, read
 from node.machine.rules.resources import Resources
@@ -61,8 +62,8 @@ def node(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
     return world.make_node()
 
 
-def running(node: Node, owner: Identity) -> Deployment:
-    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation("service")}))
+def running(node: Node, owner: Identity, kind: str = "service") -> Deployment:
+    deployment = world.submit(node, owner, world.ensemble({"one": world.allocation(kind)}))
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
         assert world.started(row)
@@ -82,33 +83,38 @@ def test_guests_get_notice_then_stop_and_go_on_elsewhere(node: Node) -> None:
     alice, bob = world.make_owner("alice"), world.make_owner("bob")
     own, guest = running(node, alice), running(node, bob)
     now = timezone.now()
-    assert guests_leave(node, now) == 0
+    assert guests_due(node, now) == []
     hours(node, now - timedelta(hours=2), now + timedelta(minutes=10), own=[alice.did])
     for _ in range(2):
-        assert guests_leave(node, now) == 0
+        assert guests_due(node, now) == []
     (notice,) = guest.events.filter(kind="notice")
     assert "is for its owners from" in notice.text
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2), own=[alice.did])
-    assert (guests_leave(node, now), guests_leave(node, now)) == (1, 0)
+    assert guests_due(node, now) == [guest.pk]
+    assert (deployment_advance(guest.pk), deployment_advance(own.pk)) == (states.UPDATING, states.RUNNING)
+    assert guests_due(node, now) == []
     row = guest.allocations.get()
-    assert (row.stop_wanted, own.allocations.get().stop_wanted) == (True, False)
+    assert (row.stopping, own.allocations.get().stopping) == (True, False)
     # It has the grace period of every stop. Nothing else happens before it has ended.
-    assert deployment_advance(guest.pk) == states.RUNNING
+    assert (row.status, guest.bid_requests.count()) == ("running", 1)
     world.ended(row, "stopped", None)
     assert deployment_advance(guest.pk) == states.UPDATING
-    assert not Allocation.objects.filter(deployment=guest).exists()
+    assert guest.instances.get().status == "terminated"
     other = world.make_node()
     Deployment.objects.filter(pk=guest.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
     deployment_advance(guest.pk)
     again = guest.allocations.get()
-    assert (again.node, again.moves, again.stop_wanted) == (other, False, False)
+    assert (again.node, again.replaces, again.stopping) == (other, row, False)
     assert own.allocations.get().status == "running"
 
 
-def test_a_task_that_completes_while_it_stops_is_done(node: Node) -> None:
-    guest = running(node, world.make_owner())
-    now = timezone.now()
+@pytest.mark.parametrize("noticed_before", [False, True])
+def test_a_task_that_completes_while_it_stops_is_done(node: Node, noticed_before: bool) -> None:
+    guest = running(node, world.make_owner(), "task")
+    row, now = guest.allocations.get(), timezone.now()
+    world.make_node()
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2))
-    guests_leave(node, now)
-    Allocation.objects.filter(deployment=guest).update(type="task", status="completed")
+    deployment_advance(guest.pk)
+    allocation_ended(row if noticed_before else guest.allocations.get(), Ending("completed", exit_code=0))
     assert deployment_advance(guest.pk) == states.COMPLETED
+    assert guest.instances.get().status == "completed"

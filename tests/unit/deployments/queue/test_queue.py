@@ -56,7 +56,7 @@ def deploy(node: Node, owner: Identity, cores: float, **asked: Any) -> Deploymen
 
 
 def end(node: Node, deployment: Deployment) -> None:
-    Deployment.objects.filter(pk=deployment.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=deployment.pk).update(desired="stop")
     deployment_advance(deployment.pk)
     for row in deployment.allocations.all():
         world.ended(row, "stopped", None)
@@ -86,7 +86,7 @@ def test_it_waits_with_its_place_and_goes_when_there_is_room(
     kept = "the rest is kept for one, which waits for 2 cores"
     assert kept in third.reasons[0]["message"]
     assert places([third, second, first]) == {second.pk: (1, 2), third.pk: (2, 2)}
-    assert under_way(node) == []  # the first one starts
+    assert under_way(node, timezone.now()) == []  # the first one starts
     deadline = second.deadline_at
     rounds = BidRequest.objects.count()
     resources_freed(node)
@@ -189,10 +189,10 @@ def test_the_queue_has_its_own_limit_and_the_deadline_stands_still(node, owner) 
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True, queue_s=60, deadline_s=5)
     Deployment.objects.filter(pk=waits.pk).update(deadline_at=timezone.now() - timedelta(seconds=1))
-    assert waits.pk not in under_way(node)
+    assert waits.pk not in under_way(node, timezone.now())
     assert deployment_advance(waits.pk) == states.PREPARING
     Deployment.objects.filter(pk=waits.pk).update(queue_until=timezone.now() - timedelta(seconds=1))
-    assert waits.pk in under_way(node)
+    assert waits.pk in under_way(node, timezone.now())
     assert deployment_advance(waits.pk) == states.FAILED
     waits.refresh_from_db()
     assert waits.reason.startswith("not placed within its time in the queue")
@@ -205,8 +205,8 @@ def test_the_queue_has_its_own_limit_and_the_deadline_stands_still(node, owner) 
 def test_a_queued_one_can_be_cancelled(node, owner) -> None:
     deploy(node, owner, 2)
     waits = deploy(node, owner, 1, queue=True)
-    Deployment.objects.filter(pk=waits.pk).update(stop_wanted=True)
-    assert waits.pk in under_way(node)
+    Deployment.objects.filter(pk=waits.pk).update(desired="stop")
+    assert waits.pk in under_way(node, timezone.now())
     assert deployment_advance(waits.pk) == states.COMPLETED
     waits.refresh_from_db()
     assert (waits.reason, waits.reasons, waits.queued_at) == ("", [], None)
@@ -258,7 +258,7 @@ def test_a_refused_commit_asks_again_and_loses_no_place(node, owner, monkeypatch
             return real(*given)
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
-    monkeypatch.setattr("deployments.placement.services.negotiation.commit_placement", refuse)
+    monkeypatch.setattr("deployments.engine.bidding.commit_placement", refuse)
     resources_freed(node)
     assert (status(second), status(third)) == (states.PROVISIONING, "queued")
     assert second.attempt > 5
@@ -304,7 +304,7 @@ def test_what_comes_in_while_an_engine_restarts_waits_for_it(
         False,
         True,
     )
-    assert waits.pk not in under_way(node)
+    assert waits.pk not in under_way(node, timezone.now())
     Node.objects.filter(pk=node.pk).update(executors=node.executors)
     node.refresh_from_db()
     resources_freed(node)
@@ -318,7 +318,7 @@ def test_an_engine_that_stays_away_is_not_waited_for_any_longer(node: Node, owne
     lose_engine(node, 3)
     waits = deploy(node, owner, 0.5)
     Deployment.objects.filter(pk=waits.pk).update(queue_until=timezone.now() - timedelta(seconds=1))
-    assert waits.pk in under_way(node)
+    assert waits.pk in under_way(node, timezone.now())
     deployment_advance(waits.pk)
     waits.refresh_from_db()
     assert (waits.status, "executor process is not available" in waits.reason) == (states.FAILED, True)

@@ -127,7 +127,7 @@ def test_what_waits_counts_and_what_has_ended_does_not(node, alice) -> None:
     assert waits.queued_at is not None
     with pytest.raises(Refusal):
         world.submit(node, alice, small(0.1), queue=True)
-    Deployment.objects.filter(pk=waits.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=waits.pk).update(desired="stop")
     assert deployment_advance(waits.pk) == states.COMPLETED
     world.submit(node, alice, small(1.5))
 

@@ -69,7 +69,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
         ask(node, bob, "stop", ExecutionID=allocation.execution_id)
     assert refused.value.status == 404
     assert ask(node, alice, "stop", ExecutionID=allocation.execution_id) == {"Error": ""}
-    assert Deployment.objects.get(pk=started["EnsembleID"]).stop_wanted
+    assert Deployment.objects.get(pk=started["EnsembleID"]).stopping
 
 
 def test_what_is_missing_is_named(db: None) -> None:

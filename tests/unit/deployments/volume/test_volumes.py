@@ -160,7 +160,7 @@ def test_a_volume_stays_while_a_deployment_waits_to_mount_it(place: Place) -> No
     with pytest.raises(Refusal, match="is mounted by"):
         place.ask(place.alice, "delete", Name="data")
     assert place.ask(place.bob, "delete", Name="data")["OK"]
-    Deployment.objects.filter(pk=waiting.pk).update(stop_wanted=True)
+    Deployment.objects.filter(pk=waiting.pk).update(desired="stop")
     assert place.ask(place.alice, "delete", Name="data")["OK"]
 
 

@@ -17,12 +17,14 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.services import control
 from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.allocation.services.recovery import START, STOP
 from deployments.allocation.services.uptime import SETTLE
-from deployments.engine.advance import CLEAN_UP, PREPARE, deployment_advance
+from deployments.engine import wishes
+from deployments.engine.advance import deployment_advance
+from deployments.engine.apply import CLEAN_UP
+from deployments.engine.bidding import PREPARE_NETWORK
 from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
@@ -146,7 +148,7 @@ class Site:
             deployment_advance(*args)
         elif task == RESOURCES_FREED:
             resources_freed(Node.objects.select_related("identity").get(pk=self.node.pk))
-        elif task == PREPARE:
+        elif task == PREPARE_NETWORK:
             self._calls(lambda: self.engine.prepare_deployment(args[0]))
         elif task == removal.TAKE_AWAY:
             removal.take_away(lambda key: self.happened("files removed"))
@@ -181,7 +183,7 @@ class Site:
 
     def by_hand(self, row: Allocation, verb: str) -> None:
         """A person stops or restarts one allocation, if the product allows it."""
-        ask = control.allocation_stop_ask if verb == "stop" else control.allocation_restart_ask
+        ask = wishes.allocation_stop_ask if verb == "stop" else wishes.allocation_restart_ask
         self.tell(row.deployment_id, "hand")
         if verb != "stop" and Deployment.objects.get(pk=row.deployment_id).status in states.TERMINAL:
             # That starts the whole deployment again.
@@ -272,7 +274,7 @@ class Site:
         """Return what decides how each deployment goes on: everything but names and times."""
         parts: dict[str, list[object]] = {}
         for key, *rest in self.memory.rows(
-            "SELECT id, status, stop_wanted, fail_wanted, delete_wanted, min(attempt, 3), queued_at IS NULL,"
+            "SELECT id, status, desired, failure = '', delete_wanted, min(attempt, 3), queued_at IS NULL,"
             " reason = '' FROM deployments_deployment"
         ):
             parts[key] = [
@@ -283,8 +285,8 @@ class Site:
             ]
             parts[key] += [sorted(self.told.story[key]), key in self.engine.machine.networks]
         for key, pk, *rest in self.memory.rows(
-            "SELECT deployment_id, id, name, status, health, attempt, start_wanted, stop_wanted, restart_why = '',"
-            " restart_at IS NULL, lease_until IS NULL, type, level,"
+            "SELECT deployment_id, id, name, status, health, attempt, execution_id = '', desired, desired_attempt > attempt,"
+            " prepared_at IS NULL, restart_at IS NULL, lease_until IS NULL, type, level,"
             " (SELECT group_concat(coalesce(scope, '-')) FROM deployments_allocationattempt WHERE allocation_id = a.id)"
             " FROM deployments_allocation a ORDER BY deployment_id, id"
         ):
@@ -410,7 +412,7 @@ class Site:
         """What holds once it is quiet: everything acknowledged is where it belongs, and nothing is left over."""
         self.holds()
         wanted, unfinished = set(), set()
-        for row in Deployment.objects.prefetch_related("allocations"):
+        for row in Deployment.objects.all():
             story, rows = self.told.story.get(row.pk, frozenset()), list(row.allocations.all())
             where = (
                 f"{row.name}: {row.status} {row.reason!r} {[(one.name, one.status) for one in rows]} {story}"
@@ -422,7 +424,7 @@ class Site:
                 assert story or all(one.status == "completed" for one in rows), where
             else:
                 unfinished.add(row.pk)
-                assert row.pk not in self.told.cancelled and not row.stop_wanted, where
+                assert row.pk not in self.told.cancelled and not row.stopping, where
                 assert row.status == states.RUNNING or row.queued_at is not None, where
                 assert row.status == states.RUNNING or self.memory.rows("SELECT 1 FROM node_reservation"), (
                     where
