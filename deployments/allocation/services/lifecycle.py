@@ -14,7 +14,7 @@ from typing import Any
 from uuid import UUID
 
 from django.db import transaction
-from django.db.models import Case, QuerySet, Value, When
+from django.db.models import Case, F, QuerySet, Value, When
 from django.utils import timezone
 
 from capabilities.paging import under
@@ -60,6 +60,8 @@ KILLED = "killed"
 EXPOSED_MAX = 30  # ports; some images name a whole range
 # After a request to stop, an end with one of these causes is not a failure.
 STOPPED = frozenset({"stopped", "completed", "exit_code", KILLED, "gone", "engine_restarted", "cut_off"})
+# The wish for an instance that has completed. One that was about to move stays, or its work would be done twice.
+DONE = Case(When(current=True, desired=Desired.RETIRE, then=Value(Desired.RUN.value)), default=F("desired"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,7 +257,11 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
         )
         if not again:
             # The allocation does not start again, even if it waited for a restart.
-            Allocation.objects.filter(pk=allocation.pk).update(desired_attempt=0, restart_at=None)
+            Allocation.objects.filter(pk=allocation.pk).update(
+                desired_attempt=0,
+                restart_at=None,
+                **({"desired": DONE} if status == Status.COMPLETED else {}),
+            )
             release([allocation.pk])
             if allocation.awaited_to_end:
                 group_goes_on(allocation.deployment_id)
@@ -268,8 +274,11 @@ def _verdict(allocation: Allocation, ending: Ending) -> tuple[str, str, str]:
 
     A service that exits by itself has failed, unless its restart policy accepts exit code 0.
     """
-    if ending.cause == "completed" and allocation.type == "task" and allocation.restarting:
-        return Status.COMPLETED, "completed", f"{allocation} completed before its group was restarted"
+    if ending.cause == "completed" and allocation.type == "task":
+        if allocation.restarting:
+            return Status.COMPLETED, "completed", f"{allocation} completed before its group was restarted"
+        if allocation.desired == Desired.RETIRE:
+            return Status.COMPLETED, "completed", f"{allocation} completed before it was stopped"
     if allocation.stopping and ending.cause in STOPPED:
         if ending.detail.startswith(KILLED):
             return Status.TERMINATED, KILLED, f"{allocation} was {ending.detail}"
