@@ -1,8 +1,8 @@
 """The engine's loop: observe, reconcile, apply, until the deployment has to wait.
 
-Any number of processes may call it at any time. It locks the deployment's row, reads and writes only rows in one
-transaction, and wakes workers after the commit. A repeated call is harmless, so a lost message only delays the
-deployment until the next sweep.
+Any number of processes may call it at any time. It locks the deployment's row, reads and writes only rows, and wakes
+workers after the commit. A repeated call is harmless, so a lost message only delays the deployment until the next
+sweep.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from dataclasses import replace
 from django.db import transaction
 from django.utils import timezone
 
+from capabilities.paging import under
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
-from deployments.engine.facts import Bidding, Waiting
+from deployments.engine.facts import Bidding, Waiting, Won
 from deployments.engine.observe import observe
 from deployments.engine.plan import OnAllocations
 from deployments.engine.reconcile import reconcile
@@ -22,6 +23,8 @@ from deployments.models import Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from node.logger.rules.context import about
+from node.models import DOCUMENTS as NODE_DOCUMENTS
+from node.outside import OUTSIDE
 from node.wake import wake
 
 STEPS_MAX = 32
@@ -33,18 +36,30 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
 
     `has_room`: a node of this site has room for it now, so it asks for bids without waiting for its next round.
     """
+    placing = Deployment.objects.filter(pk=deployment_id, status__in=states.PLACING, site="")
+    if not placing.exists():
+        with transaction.atomic():
+            if (deployment := locked(deployment_id)) is None:
+                return ""
+            _steps(deployment, Bidder(deployment), Waiting())
+        if not _needs_bids(deployment):
+            return deployment.status
+    # Measuring the machine may take a second, and with SQLite a transaction makes all writers wait.
+    usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
     with transaction.atomic():
-        deployment = locked(deployment_id)
-        if deployment is None:
+        if (deployment := locked(deployment_id, to_place=True)) is None:
             return ""
-        _steps(deployment, Bidder(deployment, has_room=has_room), None)
+        _steps(deployment, Bidder(deployment, usage, has_room=has_room), None)
     return deployment.status
 
 
-def locked(deployment_id: str) -> Deployment | None:
+def locked(deployment_id: str, *, to_place: bool = False) -> Deployment | None:
     """Return a deployment, locked until the transaction ends. Everybody locks it before its other rows."""
-    rows = Deployment.objects.select_for_update(no_key=True).defer("demand", "metadata")
-    return rows.filter(pk=deployment_id).first()
+    row = Deployment.objects.select_for_update(of=("self",), no_key=True).filter(pk=deployment_id)
+    if not to_place:
+        return row.defer("demand", "metadata").first()
+    joined = row.select_related("owner", "orchestrator__identity")
+    return joined.defer("metadata", *under("orchestrator", NODE_DOCUMENTS)).first()
 
 
 def advance_without_bids(deployment: Deployment) -> None:
@@ -53,20 +68,28 @@ def advance_without_bids(deployment: Deployment) -> None:
     Raise Refusal if a node has no room for what is to start again.
     """
     _steps(deployment, Bidder(deployment), Waiting())
-    if deployment.status in states.PLACING and not deployment.site:
+    if _needs_bids(deployment):
         wake(ADVANCE, deployment.pk, queue="orchestrator")
+
+
+def _needs_bids(deployment: Deployment) -> bool:
+    return deployment.status in states.PLACING and not deployment.site
 
 
 def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> None:
     if deployment.unreconciled:
         deployment.unreconciled = False
         Deployment.objects.filter(pk=deployment.pk).update(unreconciled=False)
+    facts = None
     for _ in range(STEPS_MAX):
         now = timezone.now()
-        plan = reconcile(observe(deployment, now, bidding), now)
+        plan = reconcile(facts or observe(deployment, now, bidding), now)
         if plan.empty:
             return
         bidding = apply(deployment, plan, bidder, now) or (bidding if bidding == Waiting() else None)
+        # Bids change no instance and no part, so the commit of the winners needs no new look at them.
+        only_won = isinstance(bidding, Won) and len(plan.actions) == 1
+        facts = replace(plan.expected, bidding=bidding, round=deployment.attempt) if only_won else None
         learned = any(isinstance(action, OnAllocations) for action in plan.actions) and bidding != Waiting()
         # Unless bids have brought news, the plan knows the next facts, and the rows need not be read again.
         if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:

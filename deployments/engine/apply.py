@@ -121,13 +121,15 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
 
 
 def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: datetime) -> None:
-    for one in (one for one in facts.predecessors if not one.stopping):
-        old = Deployment.objects.select_for_update(no_key=True).get(pk=one.id)
+    running = {one.id: one for one in facts.predecessors if not one.stopping}
+    # A predecessor may be a successor too, and lock the older ones. So everybody locks the newest first.
+    rows = Deployment.objects.select_for_update(no_key=True).filter(pk__in=running).order_by("-created_at")
+    for old in list(rows):
         stop_ask(old, f"replaced by a new deployment of {deployment.owner}", actor=deployment.owner.did)
         # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
         kept_drop(deployment_id=old.pk)
-        record(deployment, "notice", f"stopping {one}: {why}", stopped=one.id)
+        record(deployment, "notice", f"stopping {running[old.pk]}: {why}", stopped=old.pk)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(
         deployment,

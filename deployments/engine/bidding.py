@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from datetime import datetime
-from functools import cached_property
 from typing import Any
 
 from django.db import transaction
@@ -29,7 +28,6 @@ from deployments.version.selectors import ensemble_in
 from deployments.volume.places import request_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node, Peer
-from node.outside import OUTSIDE
 from node.peers.services.remote_nodes import peer_keys
 from node.wake import NETWORK, node_queue, wake
 
@@ -44,13 +42,11 @@ def won_by(providers: Mapping[str, Node]) -> Won:
 class Bidder:
     """Asks for the bids of one deployment and commits them, within one transaction."""
 
-    def __init__(self, deployment: Deployment, *, has_room: bool = False) -> None:
-        self._deployment, self._has_room = deployment, has_room
+    def __init__(
+        self, deployment: Deployment, usage: Mapping[str, Any] | None = None, *, has_room: bool = False
+    ) -> None:
+        self._deployment, self._usage, self._has_room = deployment, usage, has_room
         self._winners: Mapping[str, Bid] = {}
-
-    @cached_property
-    def _usage(self) -> Mapping[str, Any] | None:
-        return OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
 
     def ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
         """Begin a round, or go on with the open one, and return how it stands."""

@@ -98,15 +98,12 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
 
 def _instances(deployment: Deployment, now: datetime) -> Iterator[Instance]:
     replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
-    rows = (
-        deployment.instances.exclude(replaced)
-        .order_by("level", "pk")
-        .values_list(*COLUMNS, *MACHINE, named=True)
-    )
-    machines: dict[UUID, Machine] = {}
+    kept = deployment.instances.exclude(replaced).order_by("level", "pk")
+    rows = list(kept.values_list(*COLUMNS, *MACHINE, named=True))
+    columns = {row.node_id: row[len(COLUMNS) :] for row in rows}
+    # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
+    machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}
     for row in rows:
-        if row.node_id not in machines:
-            machines[row.node_id] = _machine(deployment, row.node_id, row[len(COLUMNS) :], now)
         wanted = wanted_in(row.version_id).get(row.name)
         yield Instance(
             key=row.id,

@@ -83,7 +83,8 @@ def _broken(facts: Facts) -> Fail | None:
     spent = facts.setbacks >= NUMBERS.rounds_ended_there_max
     if own := [one for one in failed if not may_move(one) or (spent and one.cause in ENDED_THERE)]:
         return Fail(wording.failure(own[0]), wording.failure_lines(facts, failed))
-    if cut := [one for one in ended if one.awaited_to_end and one.status is AllocationStatus.TERMINATED]:
+    awaited_ones = (one for one in facts.instances if one.awaited_to_end and not (one.retired or one.active))
+    if cut := [one for one in awaited_ones if one.status is AllocationStatus.TERMINATED]:
         text = f"{cut[0]} was stopped, but others wait for it to complete"
         return Fail(text, wording.failure_lines(facts, cut))
     return None

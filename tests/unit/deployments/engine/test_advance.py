@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from django.db import connection
 from django.utils import timezone
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -18,7 +20,9 @@ from deployments.engine.rules.wording import waited_for
 from deployments.models import Allocation, Bid, Deployment
 from deployments.pages.detail import _notes
 from deployments.rules import states
+from node.machine.rules.hardware import Usage
 from node.models import PortReservation, Reservation
+from node.outside import OUTSIDE
 from tests.support.examples import examples
 from tests.unit.deployments import world
 
@@ -356,9 +360,29 @@ def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> No
     node = world.make_node()
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation("service")}))
     # Building queries is most of what a site does for a deployment, and decides how many it starts in a second.
-    with django_assert_max_num_queries(43):
+    with django_assert_max_num_queries(47):
         assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
     assert row.execution_id and world.started(row)
     with django_assert_max_num_queries(7):
         assert deployment_advance(deployment.pk) == states.RUNNING
+
+
+@pytest.mark.django_db(transaction=True)
+def test_the_machine_is_measured_outside_of_the_transaction(monkeypatch: pytest.MonkeyPatch) -> None:
+    deployment = world.submit(
+        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    )
+    in_transaction: list[bool] = []
+
+    def usage() -> dict[str, Any]:
+        in_transaction.append(connection.in_atomic_block)
+        return Usage(
+            cpu_centicores=200, ram_bytes=1 << 40, disk_bytes=1 << 40, disk_free_bytes=1 << 40
+        ).document()
+
+    monkeypatch.setattr(OUTSIDE, "probe", SimpleNamespace(usage=usage))
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    world.started(deployment.allocations.get())
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    assert in_transaction == [False]
