@@ -7,16 +7,19 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from typing import Any
 
 import pytest
 from django.conf import settings
 from django.db import close_old_connections
+from django.utils import timezone
 
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.engine.advance import deployment_advance
 from deployments.logs.rules.query import LogQuery
 from deployments.models import Allocation, Deployment
+from deployments.nodes.services.loss import node_beat
 from deployments.rules import states
 from node.models import Node, Reservation
 from tests.support.require import require
@@ -121,6 +124,33 @@ def test_what_no_row_wants_is_removed(node: Node) -> None:
     assert executor.inspect(row.execution_id).state == State.RUNNING
     reconciliation.compare(node)
     assert executor.inspect(row.execution_id).state == State.GONE
+
+
+def test_a_node_that_is_back_stores_the_log_of_what_has_moved_and_removes_it(node: Node) -> None:
+    service = world.allocation("service", **command("sh", "-c", "echo before; sleep 600"))
+    nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
+    deployment = world.submit(node, world.make_owner(), world.ensemble({"one": service}, nodes=nodes))
+    reconciliation.take_up(node)
+    old = deployment.allocations.get()
+
+    def log_of(row: Allocation) -> bytes:
+        return b"".join(AllocationLogs().read(row.pk, LogQuery(stream="stdout", attempt=row.attempt)))
+
+    eventually(lambda: log_of(old) == b"before\n", "it has written")
+    Node.objects.update(lost_at=timezone.now() - timedelta(hours=1))
+    assert deployment_advance(deployment.pk) == states.UPDATING
+    reconciliation.unwanted_remove(node)
+    executor = registry.executors(node.identity.did)["process"]
+    assert (executor.inspect(old.execution_id).state, log_of(old)) == (State.GONE, b"before\n")
+    # Its next instance may well come to the same node.
+    node_beat(node, timezone.now())
+    deployment.bid_requests.update(created_at=timezone.now() - timedelta(hours=1))
+    reconciliation.take_up(node)
+    reconciliation.compare(node)
+    new = deployment.allocations.get()
+    assert (new.replaces, new.status, status_of(new)) == (old, "running", states.RUNNING)
+    assert [one.allocation_id for one in executor.executions(node.identity.did)] == [new.pk]
+    eventually(lambda: log_of(new) == b"before\n", "the new one has written")
 
 
 def test_lost_wake_ups_are_taken_up_by_the_sweep(node: Node) -> None:

@@ -16,7 +16,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.kept import containers_kept, kept_of
-from deployments.allocation.services.lifecycle import drop_leases, unfinished_on
+from deployments.allocation.services.lifecycle import drop_leases, unfinished_on, with_all
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
@@ -24,6 +24,7 @@ from deployments.models import Allocation, Deployment
 from deployments.nodes.services.guests import guests_due
 from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.rules import states
+from deployments.rules.outcomes import UNCONFIRMED
 from deployments.services.stop import overdue_allocations, overdue_stop
 from node.models import Node
 from node.selectors import onboarded
@@ -34,6 +35,7 @@ from workers.allocation.services import REMOVING, advance, allocation_start, all
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
 from workers.files.held import held_expire
+from workers.log.storage import keep_logs
 
 logger = logging.getLogger(__name__)
 
@@ -158,14 +160,27 @@ def _remove_orphans(executor: Executor, node: Node, listed: Iterable[Execution],
     kept = set(containers_kept().filter(node=node).values_list("pk", flat=True)) if ended else set()
     for execution in ended:
         with guarded("removing", execution.execution_id):
-            if execution.allocation_id not in kept:
-                logger.info("removing %s: no row wants it", execution.execution_id)
-                executor.remove(execution.execution_id)
-            elif execution.state is State.RUNNING:
-                executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
+            _give_up(executor, execution, kept=execution.allocation_id in kept)
     there = {one.allocation_id: one.execution_id for one in ended if one.allocation_id in kept}
     with guarded("counting the kept containers of", node.name):
         kept_compare(node, executor, there, listed_at)
+
+
+def _give_up(executor: Executor, execution: Execution, *, kept: bool) -> None:
+    """End an execution that no row wants, store its log, and remove it unless it is kept.
+
+    The site may have written it off while this node was away. Then nobody has stored its log yet.
+    """
+    runs = execution.state is State.RUNNING
+    if runs:
+        executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
+    row = Allocation.objects.filter(pk=execution.allocation_id, execution_id=execution.execution_id)
+    row = row.filter(deployment__delete_wanted=False)
+    if allocation := with_all(row if runs or not kept else row.filter(reason=UNCONFIRMED)).first():
+        keep_logs(allocation)
+    if not kept:
+        logger.info("removing %s: no row wants it", execution.execution_id)
+        executor.remove(execution.execution_id)
 
 
 def _remove_shared(executor: Executor, node: Node) -> None:
