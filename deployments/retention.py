@@ -6,6 +6,7 @@ from django.db.models import Q
 
 from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
 from deployments.exec.services import execs_forget
 from deployments.open.visits import visits_forget
@@ -92,6 +93,11 @@ RULES: list[Rule] = [
         model="deployments.AllocationSample",
         why="every sample for a day, then one in some minutes for a week",
         by=samples_forget,
+    ),
+    Swept(
+        model="deployments.Allocation",
+        why="the newest replaced instances of each allocation, which limits one that moves for ever",
+        by=replaced_forget,
     ),
     Swept(
         model="deployments.ExecSession",

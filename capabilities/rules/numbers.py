@@ -361,6 +361,7 @@ class Numbers(BidNumbers):
     deployment_events_max: int = 5_000
     deployment_rounds_max: int = 50
     attempts_max: int = 1_000
+    replaced_instances_max: int = 20  # of each allocation
     exec_sessions_kept: int = 5_000
     grants_look_s: float = 3600.0
     audit_seal_s: float = 5.0

@@ -1,0 +1,41 @@
+"""Forgets the oldest replaced instances, so that an allocation which keeps moving does not fill the database."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from django.db import transaction
+from django.db.models import Count
+
+from capabilities.retention import delete
+from capabilities.rules.numbers import NUMBERS
+from deployments.models import Allocation, AllocationSample, DeploymentEvent
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+
+
+def replaced_forget(now: datetime) -> int:
+    """Delete the replaced instances of each allocation except the newest ones; return their number."""
+    most = NUMBERS.replaced_instances_max
+    replaced = Allocation.objects.filter(
+        current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL
+    )
+    # Usage is counted from the samples within hours. Exec sessions and held results have times of their own.
+    counted = replaced.filter(ended_at__lt=now - timedelta(seconds=NUMBERS.allocation_samples_raw_s))
+    unneeded = counted.filter(held_bytes=0, exec_sessions=None).exclude(reason=UNCONFIRMED)
+    many = replaced.order_by().values("deployment", "name").annotate(rows=Count("pk")).filter(rows__gt=most)
+    gone = 0
+    for deployment_id, name in list(many.values_list("deployment", "name")):
+        older = replaced.filter(deployment=deployment_id, name=name).order_by("-round").values("pk")[most:]
+        for key in list(unneeded.filter(pk__in=older).values_list("pk", flat=True)):
+            _forget(key)
+            gone += 1
+    return gone
+
+
+def _forget(key: str) -> None:
+    delete(AllocationSample.objects.filter(allocation=key).order_by("pk"))
+    with transaction.atomic():
+        DeploymentEvent.objects.filter(allocation=key).update(allocation=None)  # the timeline keeps its lines
+        Allocation.objects.filter(replaces=key).update(replaces=None)
+        Allocation.objects.filter(pk=key).delete()
