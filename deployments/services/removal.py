@@ -71,7 +71,7 @@ def _mark(keys: list[str], actor: str) -> int:
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
         begun = Allocation.objects.filter(deployment__in=rows).filter(
-            Q(attempt__gt=0) | Q(started_at__isnull=False)
+            ~Q(execution_id="") | Q(started_at__isnull=False)
         )
         AllocationTombstone.objects.bulk_create(
             [

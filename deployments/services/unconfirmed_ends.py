@@ -22,7 +22,7 @@ UNCONFIRMED = outcomes.UNCONFIRMED
 
 def unconfirmed_of(deployment: Deployment) -> QuerySet[Allocation]:
     """Return the allocations that may still run although the deployment has ended."""
-    return deployment.allocations.filter(reason=UNCONFIRMED)
+    return deployment.instances.filter(reason=UNCONFIRMED)
 
 
 def unreached(deployment: Deployment) -> list[str]:

@@ -174,7 +174,10 @@ class Mounted:
 
 def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
     """Return how the allocations with these ids mount a volume, or will if they wait for a place."""
-    rows = Allocation.objects.filter(pk__in=keys).order_by("pk")
+    # What waits for a new place has the id of its ended instance.
+    rows = (
+        Allocation.objects.filter(pk__in=keys).exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
+    )
     placed = rows.values_list("pk", "deployment_id", "deployment__name", "spec")
     waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
     users = [(*row, False) for row in placed]

@@ -86,9 +86,7 @@ def test_a_start_that_nobody_foresaw_failing_fails_with_its_reason(node: Node) -
 
 def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
     broken = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
-    Deployment.objects.filter(pk=broken.pk).update(
-        ensemble={"V1": {"allocations": 1}}, created_at=timezone.now()
-    )
+    broken.versions.update(ensemble={"V1": {"allocations": 1}})
     good = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     reconciliation.take_up(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}

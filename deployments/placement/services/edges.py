@@ -26,6 +26,7 @@ from deployments.placement.services.choice import (
     offered_in,
     priced_of,
 )
+from deployments.rules.states import Desired
 from node.logger.rules.context import inheriting
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
@@ -50,7 +51,7 @@ def edges_measure(request: BidRequest) -> None:
     until = timezone.now() + timedelta(seconds=NUMBERS.edge_window_s)
     priced = priced_of(offered_in(request, timezone.now()))
     by_node = cheapest_first(ensemble, priced)
-    for row in request.deployment.allocations.select_related("node"):
+    for row in request.deployment.allocations.exclude(desired=Desired.RETIRE).select_related("node"):
         by_node.setdefault(row.ensemble_node, []).append(row.node)
         priced.append(Priced(row.ensemble_node, row.node))
     links = links_between(ensemble, by_node, request.ensemble_id, until, light_limits(priced))

@@ -20,7 +20,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.rounds import rounds_uncollected
-from deployments.models import BidRequest
+from deployments.models import BidRequest, Part
 from deployments.remote.services.parts import parts_due
 from node.actors import actor
 from node.actors.rules.mailbox import Mailbox
@@ -79,19 +79,19 @@ def site_at(address: str) -> Peer:
 
 
 @pytest.mark.django_db(databases=["default", "nonces"])
-def test_a_share_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_part_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, share_ask_timeout_s=2 * WAIT_S))
     deployment = world.submit(
         world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
     )
     with silent_server() as address:
         peer = site_at(address)
-        share = Share.objects.create(
-            deployment=deployment, site=peer.did, epoch=1, nodes={}, state="reverting"
+        part = Part.objects.create(
+            deployment=deployment, site=peer.did, epoch=1, generation=1, state="reverting"
         )
-        sites.step(share.pk)
-    share.refresh_from_db()
-    assert (share.tries, share.trouble, list(parts_due(timezone.now()))) == (0, "", [share.pk])
+        sites.step(part.pk)
+    part.refresh_from_db()
+    assert (part.tries, part.trouble, list(parts_due(timezone.now()))) == (0, "", [part.pk])
     assert Peer.objects.get().state == peer.state
 
 

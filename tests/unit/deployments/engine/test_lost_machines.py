@@ -176,7 +176,9 @@ def test_what_stays_on_a_machine_in_any_case_is_known_to_it(three: tuple[Node, N
 
 def job(row: Allocation, site: Identity, lease_s: float, *, whole: bool) -> None:
     Deployment.objects.filter(pk=row.deployment_id).update(site=site.did)
-    Job.objects.create(deployment_id=row.deployment_id, site=site.did, epoch=1, lease_s=lease_s, whole=whole)
+    Job.objects.create(
+        deployment_id=row.deployment_id, site=site.did, epoch=1, lease_s=lease_s, generation=0 if whole else 1
+    )
 
 
 @pytest.mark.parametrize("whole", [False, True])

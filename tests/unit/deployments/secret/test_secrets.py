@@ -12,7 +12,7 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.people.services import organisation_member, organisation_new, team_member, team_new
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
-from deployments.models import Allocation, Deployment, Secret
+from deployments.models import Deployment, Secret
 from deployments.rules import states
 from deployments.secret.services import covers_of, secrets_given, values_before, values_of
 from dmsweb.accounts.roles import role_get
@@ -20,6 +20,7 @@ from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.support.rows import instance_row
 from tests.unit.deployments import world
 
 VALUE = "s3cr3t-value-of-the-test"
@@ -150,9 +151,7 @@ def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
     place.set(place.alice, "KEY", "first-value")
     deployment = place.deploy(place.alice, "KEY")
     spec = deployment.ensemble["V1"]["allocations"]["one"]
-    row = Allocation.objects.create(
-        id=f"{deployment.pk}_here.one", deployment=deployment, owner=place.alice, node=place.node, spec=spec
-    )
+    row = instance_row(deployment, place.node, "here.one", spec=spec)
     assert covers_of(row).pairs == ()
     secrets_given(row, values_of(place.alice, ["KEY"]))
     place.set(place.alice, "KEY", "second-value")

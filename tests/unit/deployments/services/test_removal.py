@@ -60,7 +60,6 @@ def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site
         deployment=ended,
         site="did:key:zThere",
         epoch=1,
-        nodes={},
         state="reverting",
         stop_asked_at=timezone.now(),
     )

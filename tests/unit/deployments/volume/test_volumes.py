@@ -169,7 +169,7 @@ def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) ->
     waiting = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
     params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
     params["files"] = [{"path": "/www", "bundle": "0" * 64}]
-    waiting.save()
+    waiting.versions.update(ensemble=waiting.ensemble)
     with pytest.raises(Refusal, match="is mounted by"):
         place.ask(place.alice, "delete", Name=".files")
 

@@ -285,8 +285,8 @@ class Site:
             ]
             parts[key] += [sorted(self.told.story[key]), key in self.engine.machine.networks]
         for key, pk, *rest in self.memory.rows(
-            "SELECT deployment_id, id, name, status, health, attempt, execution_id = '', desired, desired_attempt > attempt,"
-            " prepared_at IS NULL, restart_at IS NULL, lease_until IS NULL, type, level,"
+            "SELECT deployment_id, id, name, status, health, attempt, execution_id = '', desired,"
+            " desired_attempt > attempt, prepared_at IS NULL, restart_at IS NULL, lease_until IS NULL, type, level,"
             " (SELECT group_concat(coalesce(scope, '-')) FROM deployments_allocationattempt WHERE allocation_id = a.id)"
             " FROM deployments_allocation a ORDER BY deployment_id, id"
         ):

@@ -1,0 +1,186 @@
+"""An allocation that moves gets a new instance; one that starts again where it was gets another attempt."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services import replaced
+from deployments.engine import wishes
+from deployments.engine.advance import deployment_advance
+from deployments.engine.freed_resources import resources_freed
+from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
+from deployments.nodes.services.loss import node_beat
+from deployments.rules import states
+from deployments.services.removal import deployments_delete, take_away
+from deployments.services.stop import stop_ask
+from deployments.usage.services import usage_uncounted
+from deployments.volume.selectors import mounted_by, mounts_of
+from node.machine.services.drain import drain
+from node.models import Node, Reservation, Volume
+from tests.unit.deployments import world
+from tests.unit.deployments.engine.test_lost_machines import long_gone, running, three, vanish
+
+__all__ = ["three"]
+pytestmark = pytest.mark.django_db
+Three = tuple[Node, Node, Node]
+
+
+def lose(node: Node) -> None:
+    vanish(node)
+    long_gone(node)
+
+
+def move(deployment: Deployment) -> Allocation:
+    """Lose the node of a deployment's one allocation until that runs elsewhere, and return the new instance."""
+    before = deployment.allocations.get()
+    lose(before.node)
+    assert deployment_advance(deployment.pk) == states.UPDATING
+    after = deployment.allocations.get()
+    assert world.started(after)
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    node_beat(before.node, timezone.now())
+    return after
+
+
+def test_a_moved_allocation_keeps_its_old_row_with_attempts_and_samples(three: Three) -> None:
+    deployment, first = running(three[0])
+    AllocationSample.objects.create(allocation=first, attempt=1)
+    second = move(deployment)
+    first.refresh_from_db()
+    assert (second.pk, second.public_id, second.replaces) == (f"{first.pk}~2", first.pk, first)
+    assert (second.dns_name, second.node != first.node) == (first.dns_name, True)
+    assert (first.current, first.desired, first.status, first.reason) == (
+        False,
+        "retire",
+        "failed",
+        "node_lost",
+    )
+    assert list(first.attempts.values_list("number", "cause")) == [(1, "node_lost")]
+    assert list(second.attempts.values_list("number", "cause")) == [(2, "")]
+    assert (first.samples.count(), second.samples.count()) == (1, 0)
+    assert list(Reservation.objects.values_list("allocation_id", "node")) == [(second.pk, second.node_id)]
+
+
+def test_a_replaced_failure_is_no_trouble_and_does_not_fail_the_deployment(three: Three) -> None:
+    deployment, _ = running(three[0])
+    second = move(deployment)
+    assert Deployment.objects.get().reason == ""
+    wishes.allocation_stop_ask(second, actor="", name="alice")
+    world.ended(second, "stopped")
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+
+
+def test_restart_and_start_are_attempts_of_the_current_instance(three: Three) -> None:
+    deployment, first = running(three[0])
+    second = move(deployment)
+
+    def runs_again() -> None:
+        assert world.started(second)
+        assert deployment_advance(deployment.pk) == states.RUNNING
+
+    wishes.allocation_restart_ask(second, actor="", name="alice")
+    world.ended(second, "stopped")
+    runs_again()
+    stop_ask(deployment, "shutdown")
+    deployment_advance(deployment.pk)
+    world.ended(second, "stopped")
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+    wishes.deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    runs_again()
+    assert set(deployment.instances.values_list("pk", "attempt")) == {(first.pk, 1), (second.pk, 4)}
+    assert list(second.attempts.values_list("number", flat=True)) == [2, 3, 4]
+    assert Reservation.objects.get().allocation_id == second.pk
+
+
+def test_each_instance_that_began_has_its_usage_and_its_tombstone(three: Three) -> None:
+    deployment, first = running(three[0])
+    AllocationSample.objects.create(allocation=first, attempt=1)
+    second = move(deployment)
+    AllocationSample.objects.create(allocation=second, attempt=2)
+    assert {row.node_id for row in usage_uncounted(timezone.now())} == {first.node_id, second.node_id}
+    stop_ask(deployment, "shutdown")
+    deployment_advance(deployment.pk)
+    world.ended(second, "stopped")
+    deployment_advance(deployment.pk)
+    assert deployments_delete([deployment.pk], actor="") == take_away(lambda key: None) == 1
+    stones = AllocationTombstone.objects.values_list("allocation_id", "node_name", "reason")
+    assert set(stones) == {(first.pk, first.node.name, "node_lost"), (second.pk, second.node.name, "stopped")}
+
+
+def test_a_volume_names_an_allocation_that_waits_for_a_new_place_once(three: Three) -> None:
+    volume = {"type": "local", "src": "rows", "mount_destination": "/rows"}
+    nodes = {"here": {"allocations": ["one"], "failure_recovery": "redeploy"}}
+    tree = world.ensemble({"one": world.allocation("service", volume=[volume])}, nodes=nodes)
+    deployment = world.submit(three[0], world.make_owner(), tree)
+    deployment_advance(deployment.pk)
+    row = deployment.allocations.get()
+    world.started(row)
+    deployment_advance(deployment.pk)
+    rows = Volume.objects.create(node=row.node, owner=row.owner, folder="alice", name="rows")
+    Node.objects.update(draining_at=timezone.now())
+    lose(row.node)
+    assert deployment_advance(deployment.pk) == states.UPDATING
+    assert [mount.waits for mount in mounts_of(rows, mounted_by([rows])[rows.pk])] == [True]
+
+
+def is_drained(node: Node) -> bool:
+    resources_freed(Node.objects.get(pk=node.pk))
+    return Node.objects.get(pk=node.pk).drained_at is not None
+
+
+@pytest.mark.parametrize(("recovery", "moves"), [("redeploy", True), ("restart", False)])
+def test_a_node_that_is_lost_during_a_drain_is_like_any_lost_node(
+    three: Three, recovery: str, moves: bool
+) -> None:
+    deployment, row = running(three[0], failure_recovery=recovery)
+    drain(row.node, reason="a new disk", actor="", now=timezone.now())
+    assert deployment_advance(deployment.pk) == states.RUNNING
+    lose(row.node)
+    assert deployment_advance(deployment.pk) == (states.UPDATING if moves else states.RUNNING)
+    assert (deployment.allocations.get().node != row.node, is_drained(row.node)) == (moves, moves)
+
+
+def test_what_a_drain_stops_does_not_move_when_its_node_is_lost(three: Three) -> None:
+    deployment, row = running(three[0])
+    drain(row.node, reason="a new disk", actor="", now=timezone.now())
+    stop_ask(deployment, "the node is being drained")
+    assert deployment_advance(deployment.pk) == states.SHUTTING_DOWN
+    lose(row.node)
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+    assert (Deployment.objects.get().outcome, deployment.instances.count()) == ("unconfirmed", 1)
+    assert is_drained(row.node)
+
+
+def test_a_stop_while_it_waits_for_a_place_ends_it_and_a_start_places_it(three: Three) -> None:
+    deployment, row = running(three[0])
+    Node.objects.update(draining_at=timezone.now())
+    lose(row.node)
+    assert deployment_advance(deployment.pk) == states.UPDATING
+    stop_ask(deployment, "shutdown")
+    assert deployment_advance(deployment.pk) == states.COMPLETED
+    Node.objects.update(draining_at=None)
+    deployment.bid_requests.update(created_at=timezone.now() - timedelta(minutes=1))
+    wishes.deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert deployment.allocations.get().replaces == row
+
+
+def test_retention_keeps_only_the_newest_replaced_instances(
+    three: Three, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(replaced, "NUMBERS", replace(NUMBERS, replaced_instances_max=2))
+    deployment, first = running(three[0])
+    AllocationSample.objects.create(allocation=first, attempt=1)
+    keys = [first.pk, *(move(deployment).pk for _ in range(5))]
+    Allocation.objects.filter(pk=keys[1]).update(held_bytes=1)
+    lines, now = deployment.events.count(), timezone.now()
+    assert replaced.replaced_forget(now) == 0  # their usage may not be counted yet
+    assert replaced.replaced_forget(now + timedelta(days=2)) == 2
+    assert set(deployment.instances.values_list("pk", flat=True)) == {keys[1], *keys[3:]}
+    assert deployment.events.count() == lines
+    assert (move(deployment).attempt, deployment.allocations.get().pk) == (7, f"{first.pk}~7")
