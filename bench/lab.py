@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 from bench.result import Result
 from deployments.queue.rules.backfill import Ending, Outlook, Waiting, look
-from deployments.queue.rules.demand import Demand, FreeCapacity
 from deployments.queue.rules.fairness import HOUR_S, Asking, Group, faded, in_turn
+from deployments.rules.demand import Demand, FreeCapacity
 from node.machine.rules.ledger import UNKNOWN, view_of
 from node.machine.rules.resources import Resources
 

@@ -41,10 +41,10 @@ from deployments.models import (
     WebAddress,
 )
 from deployments.pages.detail import deployment_page
+from deployments.pages.quota import SET as SET_QUOTA
+from deployments.pages.quota import quota_page
 from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
-from deployments.quota.views import SET as SET_QUOTA
-from deployments.quota.views import quota_page
 from deployments.views import (
     DELETE,
     NEW,

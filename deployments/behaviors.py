@@ -19,7 +19,7 @@ from deployments import messages, outside
 from deployments.allocation.selectors import current
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_coming
@@ -27,6 +27,7 @@ from deployments.open.selectors import publications, publications_of
 from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
 from deployments.remote.services.parts import parts_ask_end
+from deployments.removal import deployments_delete
 from deployments.rules import states
 from deployments.selectors import (
     allocation_of,
@@ -34,13 +35,12 @@ from deployments.selectors import (
     deployment_get,
     visible_to,
 )
-from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
-from deployments.services.submit import deployment_submit, name_of, read_given, warnings_before
 from deployments.services.succession import successors_of
-from deployments.services.teams import demand_owner, own_team, team_set
 from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
+from deployments.sharing.teams import demand_owner, own_team, team_set
+from deployments.submit import deployment_submit, name_of, read_given, warnings_before
 from deployments.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message

@@ -8,7 +8,7 @@ from typing import Any, Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import point
-from deployments.logs.rules.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
+from deployments.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import OUTCOMES
 from node.actors.rules.message import Message

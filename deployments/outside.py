@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from deployments.files.rules.entries import Entry
-from deployments.files.rules.repository import Repository
-from deployments.logs.rules.cursor import Cursor
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.formats.entries import Entry
+from deployments.formats.repository import Repository
+from deployments.logs.cursor import Cursor
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 
 if TYPE_CHECKING:
-    from deployments.files.rules.bundle import Bundle
+    from deployments.formats.bundle import Bundle
     from deployments.models import Allocation
 
 
@@ -96,7 +96,7 @@ class Command:
     """A command to run inside an allocation. Without `argv` it is a shell: bash, or sh where bash is missing.
 
     With `attach` there is no command: the input goes to the allocation's own process. With `files`, one of
-    `deployments.browse.rules.ACTS`, the node itself works on the files, and `argv` has a path and numbers.
+    `deployments.rules.browsing.ACTS`, the node itself works on the files, and `argv` has a path and numbers.
     """
 
     argv: tuple[str, ...] = ()

@@ -10,7 +10,7 @@ from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
 from deployments.exec.services import execs_forget
 from deployments.open.visits import visits_forget
-from deployments.services.removal import deployments_forget
+from deployments.removal import deployments_forget
 from deployments.usage.services import usage_sweep
 
 RULES: list[Rule] = [

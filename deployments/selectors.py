@@ -12,7 +12,7 @@ from django.db.models import Exists, Q, QuerySet
 from capabilities.models import Identity
 from capabilities.paging import under
 from capabilities.people.naming import called, owner_called
-from capabilities.people.services import team_ids
+from capabilities.people.services import team_ids, team_lacks
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
@@ -25,11 +25,12 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
     ExecSession,
+    Sharing,
 )
-from deployments.queue.rules.demand import Demand
 from deployments.rules import states
+from deployments.rules.demand import Demand
 from deployments.rules.machines import apart_warnings
-from deployments.sharing.selectors import levels_of, team_share_lacks
+from deployments.rules.sharing import Level
 from deployments.version.selectors import ensemble_in
 from node.machine.rules.resources import Resources, sum_of
 
@@ -318,3 +319,26 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
     return apart_warnings(
         deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
     )
+
+
+def levels_of(identity: Identity) -> dict[str, Level]:
+    """Return the deployments that other people share with the identity, by id, with the level.
+
+    They are read once per request, see `capabilities.services.remember`.
+    """
+    kept: dict[str, Level] | None = identity.__dict__.get("_shared")
+    if kept is None:
+        rows = Sharing.objects.filter(identity_id=identity.pk).values_list("deployment_id", "level")
+        kept = {key: Level(level) for key, level in rows}
+        if "_remembers" in identity.__dict__:
+            identity.__dict__["_shared"] = kept
+    return kept
+
+
+def team_share_lacks(identity: Identity, deployment: Deployment, path: str) -> str:
+    """Return why the share with a team, or the identity's role in it, does not allow `path`; empty if both do."""
+    if deployment.team_id is None:
+        return f"{deployment.owner} shares it with no team"
+    if not Level(deployment.team_level).covers(path):
+        return f"{deployment.owner} shares it so that the team may only {deployment.team_level} it"
+    return team_lacks(identity, deployment.team_id, path)

@@ -18,6 +18,7 @@ from capabilities.services import is_root
 from deployments.allocation.views import STATS, figures
 from deployments.ensemble import Parsed, Problem, parse
 from deployments.ensemble.keywords import keywords
+from deployments.ensemble.secrets import secrets_of
 from deployments.models import Deployment
 from deployments.open.selectors import publications_of
 from deployments.pages.detail import deployment_page
@@ -25,13 +26,12 @@ from deployments.pages.examples import examples
 from deployments.pages.listing import ORCHESTRATED, SHOWN_STATES, listing
 from deployments.price.services import price_here
 from deployments.rules import states
-from deployments.secret.rules.references import secrets_of
+from deployments.rules.sharing import Level
 from deployments.secret.services import secrets_missing
-from deployments.selectors import deployment_get, lacks_on, visible_to
+from deployments.selectors import deployment_get, lacks_on, levels_of, visible_to
 from deployments.services.succession import succession_of
-from deployments.services.teams import own_teams
-from deployments.sharing.rules import Level
-from deployments.sharing.selectors import colleagues, levels_of, parties
+from deployments.sharing.selectors import colleagues, parties
+from deployments.sharing.teams import own_teams
 from deployments.template.views import beginning, form_of, values_in
 from deployments.translate import Translation, services_of, translate
 from node.actors import invocation

@@ -10,10 +10,10 @@ from django.http import HttpResponseBase
 from django.utils.http import content_disposition_header, http_date
 
 from capabilities.rules.refusal import Refusal
-from deployments.browse.rules import PICTURE_MAX_BYTES, path_checked, picture
+from deployments.allocation.logs import Followed
 from deployments.browse.services import Place
-from deployments.files.rules.archives import sifted
-from deployments.logs.views import Followed
+from deployments.formats.archives import sifted
+from deployments.rules.browsing import PICTURE_MAX_BYTES, path_checked, picture
 from deployments.sharing.checks import CheckedStream
 
 ALONE = "default-src 'none'; sandbox"

@@ -17,8 +17,8 @@ from rest_framework.response import Response
 
 from capabilities.rules.refusal import Refusal
 from deployments.browse.answers import download, shown
-from deployments.browse.rules import ENTRIES_MAX
 from deployments.browse.services import Place
+from deployments.rules.browsing import ENTRIES_MAX
 
 PATH = OpenApiParameter("path", str, description="The path of a file or folder; default: `/`.")
 # The names of the actions that `FilesMixin` adds.

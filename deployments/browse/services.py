@@ -16,10 +16,10 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.browse.rules import path_checked
 from deployments.exec.services import EXEC, exec_ask, exec_begin, exec_end, exec_seen
 from deployments.models import Allocation, ExecSession
 from deployments.outside import OUTSIDE, Command, Terminal, Unopened
+from deployments.rules.browsing import path_checked
 from deployments.sharing.checks import allocation_refused
 from deployments.volume.selectors import volume_refused
 from node.models import Volume

@@ -18,10 +18,10 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.browse.rules import CHANGING, SHOWN_BYTES, path_checked, picture, table, text
+from deployments.allocation.requests import allocation_or_404
 from deployments.browse.services import Place
 from deployments.exec.services import EXEC
-from deployments.pages.requests import allocation_or_404
+from deployments.rules.browsing import CHANGING, SHOWN_BYTES, path_checked, picture, table, text
 from deployments.selectors import lacks_on
 from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
 from node.actors import invocation

@@ -17,7 +17,7 @@ from deployments.engine.wishes import allocation_stop_ask
 from deployments.messages import DeploymentRequest
 from deployments.price.services import demand_agreement
 from deployments.selectors import demand_on
-from deployments.services.submit import deployment_submit
+from deployments.submit import deployment_submit
 from node.actors.registry import Call, behavior
 
 

@@ -16,7 +16,6 @@ from django.db.models import Exists, OuterRef, Q
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments import models
-from deployments.allocation.rules.failures import ENDED_THERE
 from deployments.allocation.rules.health import UNHEALTHY, UNREADY, Unwaited
 from deployments.allocation.services.health import unwaited
 from deployments.allocation.services.uptime import trouble_of
@@ -24,6 +23,7 @@ from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Ope
 from deployments.models import Deployment
 from deployments.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
+from deployments.rules.failures import ENDED_THERE
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     UNFINISHED,

@@ -18,7 +18,7 @@ from deployments.engine.reconcile import reconcile
 from deployments.ensemble import levels
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment
-from deployments.placement.plan import Trial
+from deployments.plan.services import Trial
 from deployments.rules.versions import outline
 from node.peers.selectors.names import SiteNames
 

@@ -15,7 +15,6 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.rules.failures import REFUSED
 from deployments.allocation.services.lifecycle import allocations_stop
 from deployments.bids.rules.request import runtime_of
 from deployments.bids.services.bidding import demand_of
@@ -31,13 +30,14 @@ from deployments.quota.services import demand_in, enforce
 from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.remote.services import jobs
-from deployments.remote.volume.selectors import demand_stored
 from deployments.rules import states
+from deployments.rules.failures import REFUSED
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.rules.versions import narrowed
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
 from deployments.version.services import version_add, version_create
+from deployments.volume.remote.selectors import demand_stored
 from node.models import Node
 
 

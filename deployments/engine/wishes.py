@@ -24,10 +24,10 @@ from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services import timeline
-from deployments.services.submit import deadline_seconds, refuse_unready
 from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
+from deployments.submit import deadline_seconds, refuse_unready
 from deployments.version.selectors import ensemble_in
 from deployments.volume.services import refuse_second_writer
 from deployments.volume.told import volumes_told

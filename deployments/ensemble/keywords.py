@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any
 
 from deployments.ensemble.schema import ensemble_schema
-from deployments.matching.cost import WEIGHTS
+from node.capability.rules.comparator import WEIGHTS
 
 # The text that the editor appends to the ensemble for a key of the root.
 SNIPPETS: Mapping[str, str] = {

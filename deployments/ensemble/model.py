@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any
+from typing import Any, Final
 
+LIMIT: Final = "limit"
+OFFER: Final = "offer"
 EXECUTORS = ("docker", "process", "vm", "firecracker", "containerd", "null")
 ALLOCATION_TYPES = ("service", "task")
 # Whether the dependents of an allocation wait for its start or for its end.

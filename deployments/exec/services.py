@@ -18,11 +18,11 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.supplies import Supply
 from capabilities.services import audit
-from deployments.browse.rules import CHANGING, told
 from deployments.exec.rules import AUDIT_CHARS, ending, printable
 from deployments.models import Allocation, ExecSession
 from deployments.open.rules import secret_digest
 from deployments.outside import Command
+from deployments.rules.browsing import CHANGING, told
 from deployments.services.timeline import announce, record
 from node.models import Volume
 

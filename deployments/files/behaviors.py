@@ -29,13 +29,13 @@ from deployments.files.messages import (
     ResultsResponse,
     Stored,
 )
-from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
-from deployments.files.rules.repository import Repository
 from deployments.files.services import fetch, results_left, results_source, store_of, store_with
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.repository import Repository
 from deployments.models import Allocation, Part
-from deployments.remote.behaviors import BASE
 from deployments.remote.services.jobs import job_of
 from deployments.rules import states
+from deployments.rules.paths import path_at
 from deployments.selectors import allocation_of
 from node.actors.registry import Call, behavior
 
@@ -104,7 +104,7 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
     return Parts(chunks=found)
 
 
-@behavior(f"{BASE}results", request=ResultsRequest, response=ResultsResponse)
+@behavior(path_at("{id}", "results"), request=ResultsRequest, response=ResultsResponse)
 def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
     """Return a piece of the archive with the results of an ended allocation to its orchestrator."""
     deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)

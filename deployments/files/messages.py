@@ -8,9 +8,9 @@ from typing import Annotated
 from pydantic import Field, StringConstraints
 
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import ASKED_MAX
-from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
-from deployments.files.rules.repository import ADDRESS_MAX
+from deployments.formats.bundle import ASKED_MAX
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
+from deployments.formats.repository import ADDRESS_MAX
 from deployments.remote.messages import OfAllocation
 from node.actors.rules.message import Message
 

@@ -17,8 +17,8 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.allocation.services.kept import resumable
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
-from deployments.files.rules.repository import Repository
-from deployments.files.rules.results import Left
+from deployments.formats.repository import Repository
+from deployments.formats.results import Left
 from deployments.models import Allocation, Deployment, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules import states

@@ -12,10 +12,10 @@ from django.http import HttpResponseBase
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.logs import DOWNLOADS, Followed, safe_name
 from deployments.exec.services import EXEC
-from deployments.files.rules.archives import sifted
 from deployments.files.services import results_left, results_source
-from deployments.logs.views import DOWNLOADS, Followed, safe_name
+from deployments.formats.archives import sifted
 from deployments.models import Allocation
 from deployments.outside import ResultSource
 from deployments.rules import states

@@ -17,7 +17,8 @@ from deployments.image.messages import (
     ImagePullRequest,
     ImagePullResponse,
 )
-from deployments.image.selectors import Users, demand_on_image, images_visible_to, users_of
+from deployments.image.selectors import demand_on_image, images_visible_to, users_of
+from deployments.rules.users import Users
 from node.actors.registry import Call, behavior
 from node.image.rules import asked_for
 from node.image.services import image_delete_ask, image_pull_ask

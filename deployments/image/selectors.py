@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 
 from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
@@ -16,31 +15,12 @@ from deployments.ensemble.members.container import BUILD
 from deployments.image.rules import image_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.selectors import visible_to
-from deployments.sharing.selectors import team_share_lacks
+from deployments.rules.users import Users
+from deployments.selectors import team_share_lacks, visible_to
 from deployments.waiting import Unplaced, unplaced
 from node.image.rules import asked_for
 from node.models import Image, KeptContainer, Node
 from node.volume.people import keeper
-
-
-@dataclass(slots=True)
-class Users:
-    """The users of an image or a volume: those that a person may see, and the number of the others."""
-
-    allocations: list[str] = field(default_factory=list)
-    containers: list[str] = field(default_factory=list)
-    others: int = 0
-
-    def __bool__(self) -> bool:
-        return bool(self.allocations or self.containers or self.others)
-
-    def named(self, most: int) -> str:
-        """Return the first users and the number of the others, for a sentence."""
-        names = [*self.allocations, *(f"the container {name}" for name in self.containers)][:most]
-        if self.others:
-            names.append(f"{self.others} other{'s' if self.others > 1 else ''}")
-        return ", ".join(names)
 
 
 def images_visible_to(identity: Identity) -> QuerySet[Image]:

@@ -12,11 +12,10 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import identity_of
 from deployments.image.selectors import images_visible_to, users_of
 from deployments.models import VmImage
-from deployments.pages.stored import stored_page
-from deployments.vm.views import ADD as ADD_DISK
 from node.actors import invocation
 from node.models import Node
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
 
 LIST = "/dms/node/image/list"
 PULL = "/dms/node/image/pull"
@@ -62,7 +61,7 @@ def image_list(request: HttpRequest) -> HttpResponse:
         "may_pull": invocation.may(identity, PULL),
         "may_delete": invocation.may(identity, DELETE),
         "vm_images": VmImage.objects.select_related("owner"),
-        "may_add_disk": invocation.may(identity, ADD_DISK),
+        "may_add_disk": invocation.may(identity, "/dms/node/vm/image/add"),
     }
     return render(request, "deployments/images.html", context)
 

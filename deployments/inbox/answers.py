@@ -17,7 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.rules import health
 from deployments.allocation.selectors import FIELDS
-from deployments.logs.rules.cursor import Cursor, pack
+from deployments.logs.cursor import Cursor, pack
 from deployments.models import Allocation, AllocationSample
 from deployments.outside import OUTSIDE
 from deployments.remote import messages

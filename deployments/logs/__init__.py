@@ -1,1 +1,1 @@
-"""Logs of allocations: their requests, text, transport between sites, and HTTP response."""
+"""The text of logs, the queries for it, and the forms in which it travels."""

@@ -24,8 +24,8 @@ from deployments.models import Access, Deployment, WebAddress
 from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.open.selectors import Publication, addresses, is_public
 from deployments.selectors import lacks_on
-from deployments.services.teams import rights_changed
 from deployments.services.timeline import announce, record
+from deployments.sharing.teams import rights_changed
 
 
 def publish(

@@ -16,7 +16,7 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
-from deployments.remote.services.routing import path_at
+from deployments.rules.paths import path_at
 from deployments.sharing.checks import allocation_refused
 
 OPEN = "/dms/node/deployment/open"

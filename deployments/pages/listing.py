@@ -18,9 +18,9 @@ from deployments.queue.services.queue import places as queue_places
 from deployments.rules import outcomes
 from deployments.selectors import needed_by, visible_to
 from node.machine.rules.resources import Resources
+from node.pages.stored import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
 
-PAGE_ROWS = 50
 PLACES_SHOWN = 3
 COLUMNS_READ = (
     *("name", "status", "outcome", "reason", "desired", "demand", "site", "orchestrator_id"),
@@ -40,9 +40,6 @@ SHOWN_APART: dict[str, tuple[str, ...]] = {
     Deployment.Status.COMPLETED: ENDS,
 }
 SHOWN_STATES = (QUEUED, *Deployment.Status.values, *ENDS)
-
-# No field is longer than this, and databases refuse patterns of about 50 kB.
-SEARCH_MAX = 255
 
 
 @dataclass(frozen=True, slots=True)

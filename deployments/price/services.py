@@ -9,8 +9,8 @@ from typing import Any
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.models import Bid, Deployment, PriceLimit
-from deployments.placement.plan import plan
-from deployments.services.submit import Given
+from deployments.plan.services import plan
+from deployments.submit import Given
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total, Unclear, money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node

@@ -15,7 +15,7 @@ from typing import Any, Final, Self
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from capabilities.rules.times import seconds
-from deployments.queue.rules.demand import Demand
+from deployments.rules.demand import Demand
 from node.machine.rules.quantities import parse_bytes, parse_centicores, show_bytes, show_cores
 
 UNLIMITED: Final = -1

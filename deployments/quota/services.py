@@ -14,9 +14,9 @@ from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Quota
-from deployments.queue.rules.demand import Demand
 from deployments.quota.rules import Amounts, Limits, broken
 from deployments.rules import states
+from deployments.rules.demand import Demand
 from node.machine.services.kept import kept_counted
 from node.pages.live import changed
 from node.volume.services import volumes_of

@@ -17,9 +17,9 @@ from pydantic import Field, field_validator
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import PREDECESSORS_MAX
-from deployments.exec.behaviors import ExecOptions
-from deployments.logs.rules.cursor import Cursor
-from deployments.logs.rules.query import PREVIOUS, LogQuery
+from deployments.exec.messages import ExecOptions
+from deployments.logs.cursor import Cursor
+from deployments.logs.query import PREVIOUS, LogQuery
 from deployments.rules.states import Desired
 from node.actors.rules.message import Message
 from node.volume.people import KEY_PATTERN

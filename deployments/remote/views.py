@@ -15,8 +15,8 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import sees_all
 from deployments.bids.selectors import received
-from deployments.bids.services.received_requests import RECEIVED
 from deployments.remote.selectors import jobs
+from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told

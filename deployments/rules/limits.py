@@ -6,13 +6,12 @@ A limit is an amount, or `offer` for everything that the node offers. Without a 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
+from deployments.ensemble.model import LIMIT, OFFER
 from node.machine.rules.quantities import parse_centicores, show_bytes
 from node.machine.rules.resources import Resources
 
-LIMIT: Final = "limit"
-OFFER: Final = "offer"
 Workload = TypeVar("Workload")
 
 

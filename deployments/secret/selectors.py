@@ -15,9 +15,9 @@ from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from capabilities.token.rules.chains import covered
+from deployments.ensemble.secrets import named_by
 from deployments.models import Deployment, Secret
 from deployments.rules import states
-from deployments.secret.rules.references import named_by
 
 NEW = "/dms/node/deployment/new"
 

@@ -24,10 +24,7 @@ from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import suggest
-from deployments.files.services import store_of
-from deployments.models import Allocation, AllocationSecrets, Secret
-from deployments.secret.rules.masking import NOTHING, Covers, stand_ins
-from deployments.secret.rules.references import (
+from deployments.ensemble.secrets import (
     LOGIN,
     MEMBER,
     NAME,
@@ -37,6 +34,9 @@ from deployments.secret.rules.references import (
     text_of,
     texts_in,
 )
+from deployments.files.services import store_of
+from deployments.models import Allocation, AllocationSecrets, Secret
+from deployments.secret.rules.masking import NOTHING, Covers, stand_ins
 from deployments.secret.rules.registries import host_in, login_name, registries_in, registry_of
 from deployments.secret.selectors import Usable, usable_by
 

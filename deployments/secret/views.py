@@ -12,12 +12,12 @@ from django.views.decorators.http import require_http_methods, require_POST
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.pages.stored import stored_page
 from deployments.secret.selectors import demand_own_secret, secrets_visible_to, users_of
 from deployments.selectors import visible_to
-from deployments.services.teams import own_teams
+from deployments.sharing.teams import own_teams
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
 
 LIST = "/dms/node/deployment/secret/list"
 SET = "/dms/node/deployment/secret/set"

@@ -1,1 +1,1 @@
-"""Use cases that change deployments: submit, advance, queue, stop and delete them."""
+"""What the services of all topics use: the timeline, requests to stop, and ends that nobody confirmed."""

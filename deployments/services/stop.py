@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from django.db.models import QuerySet
 
 from deployments.models import STOPPING, Allocation, Deployment
-from deployments.queue.rules.demand import LASTS
+from deployments.rules.demand import LASTS
 from deployments.rules.states import Desired
 from deployments.selectors import launched
 from deployments.services.timeline import announce, record

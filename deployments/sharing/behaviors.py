@@ -5,8 +5,8 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.people.naming import full_name
+from deployments.rules.sharing import Level
 from deployments.selectors import deployment_get
-from deployments.sharing.rules import Level
 from deployments.sharing.selectors import parties
 from deployments.sharing.services import leave, share
 from node.actors.registry import Call, behavior

@@ -8,9 +8,9 @@ from capabilities.models import Identity
 from capabilities.people.services import identity_named, team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Sharing
-from deployments.services.teams import demand_owner, own_team, rights_changed, team_set
+from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
-from deployments.sharing.rules import Level
+from deployments.sharing.teams import demand_owner, own_team, rights_changed, team_set
 
 
 def share(deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str) -> None:

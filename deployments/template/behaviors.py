@@ -5,7 +5,7 @@ from __future__ import annotations
 from django.conf import settings
 from pydantic import Field
 
-from deployments.files.rules.repository import ADDRESS_MAX
+from deployments.formats.repository import ADDRESS_MAX
 from deployments.template.library import OWN
 from deployments.template.services import Source, document, source_add, source_remove, sources
 from node.actors.registry import Call, behavior

@@ -18,7 +18,7 @@ from typing import Any, Final
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.limits import shell_words
 from deployments.ensemble.text.placeholders import escape, held, unescape
-from deployments.files.rules.entries import is_digest
+from deployments.formats.entries import is_digest
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
 UNSEEN: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from capabilities.rules.refusal import Reason, Refusal, not_found
-from deployments.files.rules.entries import FILE
-from deployments.files.rules.repository import Repository
 from deployments.files.services import fetch, shared_store
+from deployments.formats.entries import FILE
+from deployments.formats.repository import Repository
 from deployments.template.library import FORM, SIZE_MAX, read_template
 from node.selectors import host_node
 

@@ -6,10 +6,9 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from deployments.ensemble import limits
-from deployments.ensemble.model import SHARED_NETWORK
+from deployments.ensemble.model import LIMIT, SHARED_NETWORK
 from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
-from deployments.rules.limits import LIMIT
 from deployments.translate.emit import Noted
 from deployments.translate.grouping import nodes_of
 from deployments.translate.naming import Names

@@ -13,8 +13,8 @@ from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.members.surroundings import HOST
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.text.tree import Mapping, Scalar
-from deployments.files.rules.entries import FILE, FOLDER
-from deployments.files.rules.repository import is_address
+from deployments.formats.entries import FILE, FOLDER
+from deployments.formats.repository import is_address
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.files import Carried

@@ -16,7 +16,7 @@ from deployments.ensemble.members.container import BUNDLE, MODIFIED
 from deployments.ensemble.names import SECRET
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.files.rules.entries import FILE, FOLDER
+from deployments.formats.entries import FILE, FOLDER
 from deployments.translate import members
 from deployments.translate.notes import Files, Folders, Notes, Part, no_files, no_folders
 

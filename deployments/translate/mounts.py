@@ -13,7 +13,7 @@ from deployments.ensemble.members.container import BUNDLE, FILES, UNNAMED, VOLUM
 from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
-from deployments.files.rules.entries import FILE
+from deployments.formats.entries import FILE
 from deployments.translate import members
 from deployments.translate.files import Carried
 from deployments.translate.notes import Notes, Part

@@ -8,8 +8,8 @@ from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from deployments.ensemble.limits import PROJECT_VALUES, SERVICE_GPUS
+from deployments.ensemble.model import OFFER
 from deployments.ensemble.text.tree import Mapping, Scalar
-from deployments.rules.limits import OFFER
 from deployments.translate.health import duration_ns
 from deployments.translate.notes import Part, words
 

@@ -8,11 +8,9 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
+from deployments.rules.hours import HOUR, MIB, hour_of
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
-
-HOUR: Final = timedelta(hours=1)
-MIB: Final = 1 << 20
 
 
 class Period(StrEnum):
@@ -88,11 +86,6 @@ class Measured:
     cpu_ns: int
     ram_bytes: float
     disk_bytes: float
-
-
-def hour_of(moment: datetime) -> datetime:
-    """Return the beginning of the hour."""
-    return moment.replace(minute=0, second=0, microsecond=0)
 
 
 def hours_between(start: datetime, end: datetime) -> Iterable[tuple[datetime, datetime]]:

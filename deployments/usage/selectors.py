@@ -14,10 +14,10 @@ from capabilities.paging import under
 from capabilities.people.services import team_ids
 from capabilities.services import bound_to, sees_all
 from deployments.allocation.selectors import current
-from deployments.models import DOCUMENTS, Allocation
+from deployments.models import DOCUMENTS, Allocation, UsageHour
+from deployments.rules.hours import HOUR, hour_of
 from deployments.selectors import allocations_visible_to, visible_to
-from deployments.usage.models import UsageHour
-from deployments.usage.rules import AMOUNTS, HOUR, LENGTHS, Amounts, By, Measured, Period, amounts, hour_of
+from deployments.usage.rules import AMOUNTS, LENGTHS, Amounts, By, Measured, Period, amounts
 from deployments.usage.services import usage_uncounted
 from node.machine.rules.resources import Resources
 from node.models import Node

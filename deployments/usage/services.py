@@ -14,10 +14,10 @@ from typing import Any
 from django.db.models import Avg, Max, Min, QuerySet
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.models import Allocation, AllocationAttempt, AllocationSample
+from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
 from deployments.queue.services.fairness import use_count
-from deployments.usage.models import UsageHour
-from deployments.usage.rules import HOUR, Amounts, Measured, amounts, grown, hour_of, hours_between
+from deployments.rules.hours import HOUR, hour_of
+from deployments.usage.rules import Amounts, Measured, amounts, grown, hours_between
 from node.machine.rules.resources import Resources
 
 DELETE_AT_ONCE = 5_000

@@ -16,7 +16,6 @@ from django.utils import timezone
 from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
-from deployments.pages.listing import PAGE_ROWS
 from deployments.selectors import deployment_get
 from deployments.usage.rules import Amounts, By, Period, shown
 from deployments.usage.selectors import usage_of
@@ -24,6 +23,7 @@ from node.actors import invocation
 from node.models import Node
 from node.pages.lists import comma_separated
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import PAGE_ROWS
 
 LIST = "/dms/node/usage/list"
 SHUTDOWN = "/dms/node/deployment/shutdown"

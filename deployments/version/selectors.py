@@ -7,8 +7,8 @@ from functools import lru_cache
 from uuid import UUID
 
 from deployments.ensemble.model import Ensemble
+from deployments.models import Version
 from deployments.rules.versions import Wanted, outline
-from deployments.version.models import Version
 
 KEPT = 128
 

@@ -10,8 +10,10 @@ from deployments.container.behaviors import container_stop
 from deployments.container.messages import ContainerStopRequest
 from deployments.container.rules import allocation_id, tree
 from deployments.container.selectors import own_item, own_rows
+from deployments.image.services import VM, image_add, image_delete
+from deployments.models import VmImage
 from deployments.price.services import demand_agreement
-from deployments.services.submit import deployment_submit
+from deployments.submit import deployment_submit
 from deployments.vm.messages import (
     VmImageAddRequest,
     VmImageDeleteRequest,
@@ -27,8 +29,6 @@ from deployments.vm.messages import (
     VmStopRequest,
     VmStopResponse,
 )
-from deployments.vm.models import VmImage
-from deployments.vm.services import VM, image_add, image_delete
 from node.actors.registry import Call, behavior
 from node.machine.services.ledger import IMAGES
 from node.selectors import host_node

@@ -9,10 +9,9 @@ from capabilities.people.services import identity_named
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import sees_all
-from deployments.browse.rules import path_checked
-from deployments.image.selectors import Users
 from deployments.outside import Command
-from deployments.remote.volume import services as elsewhere
+from deployments.rules.browsing import path_checked
+from deployments.rules.users import Users
 from deployments.volume import removal
 from deployments.volume.messages import (
     Declared,
@@ -28,6 +27,7 @@ from deployments.volume.messages import (
     VolumeListResponse,
     VolumeMount,
 )
+from deployments.volume.remote import services as elsewhere
 from deployments.volume.selectors import (
     FILES,
     demand_on_volume,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from deployments.browse.rules import PATH_MAX, FileWork
-from deployments.remote.volume.messages import NAME_PATTERN
+from deployments.rules.browsing import PATH_MAX, FileWork
+from deployments.volume.remote.messages import NAME_PATTERN
 from node.actors.rules.message import Message
 
 

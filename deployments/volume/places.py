@@ -21,9 +21,9 @@ from deployments.bids.services.bidding import location_reasons
 from deployments.bids.services.predecessors import claimant_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment
-from deployments.remote.volume.selectors import name_of
 from deployments.rules import states
 from deployments.services.timeline import record
+from deployments.volume.remote.selectors import name_of
 from deployments.volume.services import unfinished_called
 from node.models import Node, Peer, Volume
 from node.workers.selectors import is_lost

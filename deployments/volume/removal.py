@@ -7,8 +7,8 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.image.selectors import Users
-from deployments.remote.volume.selectors import only_listed
+from deployments.rules.users import Users
+from deployments.volume.remote.selectors import only_listed
 from deployments.volume.selectors import users_seen
 from node.machine.signals import freed
 from node.models import Volume

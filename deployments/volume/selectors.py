@@ -15,14 +15,13 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
 from deployments.ensemble.members.container import bundles_of
-from deployments.files.rules.bundle import FILES_VOLUME
-from deployments.image.selectors import Users
+from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
 from deployments.rules import states
 from deployments.rules.limits import ceiling
-from deployments.selectors import visible_to
-from deployments.sharing.selectors import team_share_lacks
+from deployments.rules.users import Users
+from deployments.selectors import team_share_lacks, visible_to
 from deployments.waiting import Unplaced, unplaced
 from node.machine.rules.resources import Resources
 from node.models import Node, Volume

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from django.urls import path
 
-from deployments.browse.views import volume_files
 from deployments.volume import views
 
 urlpatterns = [
     path("", views.volume_list, name="volumes"),
     path("<int:pk>/", views.volume_detail, name="volume"),
-    path("<int:pk>/files/", volume_files, name="volume-files"),
     path("<int:pk>/delete/", views.volume_delete, name="volume-delete"),
     path("<int:pk>/assign/", views.volume_assign, name="volume-assign"),
 ]

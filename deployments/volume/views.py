@@ -11,12 +11,12 @@ from django.views.decorators.http import require_POST, require_safe
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.services import sees_all
-from deployments.pages.stored import stored_page
-from deployments.remote.volume.selectors import only_listed
+from deployments.volume.remote.selectors import only_listed
 from deployments.volume.selectors import disk_quota, mounts_of, users_seen, volume_refused, volumes_visible_to
 from node.actors import invocation
 from node.models import Volume
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.stored import stored_page
 
 LIST = "/dms/node/volume/list"
 INFO = "/dms/node/volume/info"

@@ -29,9 +29,9 @@ from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import ASKED_MAX
-from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
 from deployments.files.services import store_of
+from deployments.formats.bundle import ASKED_MAX
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.outside import FileStore
 from deployments.sharing.checks import capability_refused
 from dmsweb.api import problems

@@ -6,14 +6,14 @@ from django.urls import include, path
 from drf_spectacular.views import SpectacularAPIView
 from rest_framework.routers import DefaultRouter, Route
 
-from deployments.allocation.api import AllocationViewSet, TombstoneViewSet
 from deployments.api import DeploymentViewSet, EventViewSet
 from deployments.bids.api import BidRequestViewSet, BidViewSet
+from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
+from deployments.entry.api.volumes import VolumeViewSet
 from deployments.exec.api import ExecSessionViewSet
 from deployments.image.api import ImageViewSet
 from deployments.remote.api import JobViewSet, ShareViewSet
 from deployments.secret.api import SecretViewSet
-from deployments.volume.api import VolumeViewSet
 from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView

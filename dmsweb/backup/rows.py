@@ -10,9 +10,9 @@ from typing import Final
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from deployments.files.rules.results import Left
 from deployments.files.services import RESULTS
-from deployments.logs.rules.text import notice
+from deployments.formats.results import Left
+from deployments.logs.text import notice
 from deployments.models import Allocation, DeploymentEvent, VmImage
 from deployments.rules import states
 from dmsweb.backup.contents import LeftOut

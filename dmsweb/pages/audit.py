@@ -22,9 +22,9 @@ from capabilities.selectors import audit_visible_to
 from capabilities.services import is_root
 from deployments.exec.services import ENDED, EXEC
 from deployments.models import Deployment
-from deployments.pages.listing import SEARCH_MAX
 from dmsweb.pages.sentences import Find, Part, sentence, session_sentence
 from node.models import Node, Peer
+from node.pages.stored import SEARCH_MAX
 
 Address = Callable[..., str]
 ROWS = 50

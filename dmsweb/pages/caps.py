@@ -26,13 +26,13 @@ from capabilities.selectors import CONTEXT, rows_of, tokens_visible_to
 from capabilities.services import is_root
 from capabilities.token import selectors as forest
 from capabilities.token.rules.tokens import TokenList
-from deployments.pages.listing import SEARCH_MAX
 from dmsweb.pages.rules import marks
 from node.actors import invocation
 from node.actors.registry import REGISTRY
 from node.models import Invitation
 from node.pages.panel import within
 from node.pages.requests import done_told, invoke
+from node.pages.stored import SEARCH_MAX
 
 ROWS = 25
 PEOPLE_SHOWN = 200

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from django.urls import include, path
 
+from deployments.pages.quota import quota_page
 from deployments.price.views import price_limit
-from deployments.quota.views import quota_page
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token

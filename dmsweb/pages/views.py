@@ -13,11 +13,11 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
+from deployments.allocation.requests import allocation_or_404
 from deployments.exec.services import EXEC
 from deployments.models import Deployment
 from deployments.pages.listing import deployment_rows, light
-from deployments.pages.requests import allocation_or_404
-from deployments.quota.views import quota_meters
+from deployments.pages.quota import quota_meters
 from deployments.rules import states
 from deployments.selectors import lacks_on, latest_events, visible_to
 from deployments.views import INFO, LIST, NEW

@@ -18,12 +18,12 @@ from capabilities.caller import identity_of
 from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
+from deployments.allocation.requests import allocation_or_404
 from deployments.models import Access, Allocation, WebAddress
 from deployments.open.rules import PUBLISH
 from deployments.open.selectors import access_at
 from deployments.open.services import OPEN
 from deployments.open.visits import address_of, allocation_at, visit_ask
-from deployments.pages.requests import allocation_or_404
 from deployments.selectors import lacks_on, visible_to
 from dmsweb.proxy.front import ENTER, local_path
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split

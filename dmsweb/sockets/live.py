@@ -16,7 +16,7 @@ from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
-from deployments.bids.services.received_requests import RECEIVED
+from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched

@@ -34,8 +34,8 @@ from django.db import connections
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.exec.behaviors import SIZE_MAX
-from deployments.exec.checks import exec_refused
+from deployments.entry.checks import exec_refused
+from deployments.exec.messages import SIZE_MAX
 from deployments.exec.services import command_of, exec_begin, exec_end, exec_seen, exec_site
 from deployments.outside import OUTSIDE, Terminal, Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import plain
+from deployments.logs.query import LogQuery
+from deployments.logs.text import plain
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.services import free_port

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from tests.integration.docker_rig import Rig, wait_for
 from workers.executors.base import Cause
 from workers.executors.docker import executor

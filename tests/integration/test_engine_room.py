@@ -15,8 +15,8 @@ from django.utils import timezone
 from deployments.allocation.services import lifecycle
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import under_way
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node, Reservation

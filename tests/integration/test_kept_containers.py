@@ -23,10 +23,10 @@ from deployments.engine.wishes import (
     allocation_stop_ask,
     deployment_start,
 )
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
+from deployments.removal import deployments_delete
 from deployments.rules import states
-from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
 from node.actors.registry import Call
 from node.machine.services import kept

@@ -10,8 +10,8 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.logs.rules.cursor import Cursor
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.cursor import Cursor
+from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.models import Node

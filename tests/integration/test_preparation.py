@@ -21,7 +21,7 @@ from docker import DockerClient
 from capabilities.models import Identity
 from deployments.allocation.services.lifecycle import allocations_stop, with_all
 from deployments.files.services import store_of
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment, Secret
 from deployments.rules import states
 from deployments.secret.services import secret_set

@@ -17,7 +17,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.engine.advance import deployment_advance
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from deployments.models import Allocation, Deployment
 from deployments.nodes.services.loss import node_beat
 from deployments.rules import states

@@ -15,9 +15,9 @@ from django.test import Client
 from docker import DockerClient
 
 from capabilities.services import identity_for_user
-from deployments.allocation.rules.failures import explain
 from deployments.models import Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
+from deployments.rules.failures import explain
 from dmsweb.accounts.services import user_create
 from tests.integration.docker_rig import wait_for
 from tests.integration.turns import Site, container, row, site

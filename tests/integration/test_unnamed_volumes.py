@@ -14,8 +14,8 @@ from docker import DockerClient
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_restart_ask, deployment_start
 from deployments.models import Deployment, DeploymentEvent
+from deployments.removal import deployments_delete
 from deployments.rules import states
-from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
 from deployments.volume.unnamed import going_with, name_for
 from node.models import Volume

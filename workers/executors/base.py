@@ -15,8 +15,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.secret.rules.masking import Covers
 

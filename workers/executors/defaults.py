@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import plain
+from deployments.logs.query import LogQuery
+from deployments.logs.text import plain
 from deployments.outside import Command
 from workers.executors import commands
 from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Unnamed

@@ -14,8 +14,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from workers.executors.base import (
     Availability,

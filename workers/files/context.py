@@ -10,8 +10,8 @@ from dataclasses import replace
 from functools import cached_property
 
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.files.rules.entries import FOLDER, LINK, Entry, text_of
-from deployments.files.rules.ignore import Ignored
+from deployments.formats.entries import FOLDER, LINK, Entry, text_of
+from deployments.formats.ignore import Ignored
 from workers.executors.base import Inside
 from workers.files.store import Store
 from workers.files.trees import archive

@@ -20,8 +20,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import DOCKERFILE
 from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
-from deployments.files.rules.bundle import batches, sized_chunks
-from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.bundle import batches, sized_chunks
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.models import Allocation
 from node.workers.rules import on_worker_node
 from node.workers.stopping import pause

@@ -19,8 +19,8 @@ import httpcore
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import Bundle, pieces
-from deployments.files.rules.entries import (
+from deployments.formats.bundle import Bundle, pieces
+from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
@@ -30,7 +30,7 @@ from deployments.files.rules.entries import (
     Unfit,
     text_of,
 )
-from deployments.files.rules.repository import Repository
+from deployments.formats.repository import Repository
 from node.machine.rules.quantities import show_bytes
 from workers.files.context import ignored_by_build
 from workers.files.store import Store

@@ -21,9 +21,9 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.kept import containers_kept, held
-from deployments.files.rules.archives import END, Broken, Sieve, called, opened
-from deployments.files.rules.results import HELD
 from deployments.files.services import results_left, results_note
+from deployments.formats.archives import END, Broken, Sieve, called, opened
+from deployments.formats.results import HELD
 from deployments.models import Allocation
 from node.models import Node
 from workers.browse.kept import facts_of

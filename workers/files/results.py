@@ -22,7 +22,8 @@ from typing import Final, Self
 
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.rules.archives import (
+from deployments.files.services import results_note
+from deployments.formats.archives import (
     BUFFER_BYTES,
     END,
     Broken,
@@ -33,8 +34,7 @@ from deployments.files.rules.archives import (
     part,
     stored,
 )
-from deployments.files.rules.results import Left, lost, still_held
-from deployments.files.services import results_note
+from deployments.formats.results import Left, lost, still_held
 from deployments.models import Allocation
 from node.machine.rules.quantities import show_bytes
 from node.workers.stopping import Interrupted, leave_if_stopping, pause

@@ -14,7 +14,7 @@ from redis import RedisError
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Job
-from deployments.remote.services.grants import ensemble_path
+from deployments.rules.paths import ensemble_path
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 from node.selectors import host_node

@@ -13,9 +13,9 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from deployments.files.rules.archives import dated, gathered
-from deployments.files.rules.bundle import digest_of, pieces
-from deployments.files.rules.entries import (
+from deployments.formats.archives import dated, gathered
+from deployments.formats.bundle import digest_of, pieces
+from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,

@@ -12,15 +12,15 @@ from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.logs.rules.cursor import Cursor
-from deployments.logs.rules.query import PREVIOUS, LogQuery
-from deployments.logs.rules.text import Piece, notice, rendered
+from deployments.ensemble.secrets import named_by
+from deployments.logs.cursor import Cursor
+from deployments.logs.query import PREVIOUS, LogQuery
+from deployments.logs.text import Piece, notice, rendered
 from deployments.models import Allocation
 from deployments.outside import Part
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
 from deployments.secret.rules.masking import shown
-from deployments.secret.rules.references import named_by
 from deployments.secret.services import covers_of
 from workers.allocation.attempts import upcoming
 from workers.executors.base import BUILDING, Cause, ExecutorError

@@ -18,8 +18,8 @@ from django.conf import settings
 
 from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import NOTICE, Piece, is_missing
+from deployments.logs.query import LogQuery
+from deployments.logs.text import NOTICE, Piece, is_missing
 from deployments.models import Allocation
 from deployments.secret.services import covers_of
 from node.workers.stopping import leave_if_stopping

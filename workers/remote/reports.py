@@ -14,8 +14,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.models import Job
 from deployments.remote.services import reports
-from deployments.remote.services.grants import ensemble_grant, ensemble_path
+from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.jobs import job_end
+from deployments.rules.paths import ensemble_path
 from deployments.tracing import following
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable

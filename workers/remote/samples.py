@@ -14,7 +14,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.samples import is_kept, samples_keep
 from deployments.models import Allocation, AllocationSample, Part
-from deployments.remote.services.routing import path_at
+from deployments.rules.paths import path_at
 from node.models import Peer
 from node.peers.services.sending import Ask, ask_many
 

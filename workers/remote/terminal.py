@@ -17,12 +17,12 @@ from websockets.sync.client import ClientConnection, connect
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.browse.rules import BROWSE_SINCE
 from deployments.models import Allocation
 from deployments.outside import Command, Unopened
 from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site, site_of
-from deployments.remote.volume.messages import FILES
-from deployments.remote.volume.selectors import only_listed
+from deployments.rules.browsing import BROWSE_SINCE
+from deployments.volume.remote.messages import FILES
+from deployments.volume.remote.selectors import only_listed
 from node.models import Peer, Volume
 from node.peers.rules.addresses import PIN_MARK
 from workers.transport.sockets import socket_to

@@ -9,8 +9,8 @@ from pydantic import ValidationError
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.remote.volume import messages
-from deployments.remote.volume.services import volumes_compare
+from deployments.volume.remote import messages
+from deployments.volume.remote.services import volumes_compare
 from node.models import Peer, Volume
 from node.peers.services.sending import ask, of_peer
 from node.volume.services import volume_gone

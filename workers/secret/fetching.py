@@ -19,10 +19,10 @@ from capabilities.key.rules.did import key_of
 from capabilities.key.rules.keys import KeyFault
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.secrets import filled, named_by
 from deployments.models import Allocation, Job
-from deployments.remote.services.grants import ensemble_path
+from deployments.rules.paths import ensemble_path
 from deployments.secret.rules.masking import NOTHING
-from deployments.secret.rules.references import filled, named_by
 from deployments.secret.services import (
     Values,
     opened_values,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from celery import shared_task
 from django.utils import timezone
 
-from deployments.services.removal import take_away as rows_take_away
+from deployments.removal import take_away as rows_take_away
 from node.workers.rules import on_worker_node
 from workers.log.retention import folder_remove, sweep
 from workers.runtime.alone import alone, leftovers_remove

@@ -10,15 +10,15 @@ from django.utils import timezone
 from capabilities.key.rules.did import key_of
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.services import received_requests, rounds
-from deployments.bids.services.received_requests import SEND_BIDS
+from deployments.bids.services import rounds
 from deployments.engine import due
 from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
-from deployments.remote.services import conversation, jobs, parts, wanted
+from deployments.remote.services import conversation, jobs, parts, received_requests, wanted
 from deployments.remote.services.grants import ensemble_grant
+from deployments.remote.services.received_requests import SEND_BIDS
 from deployments.services.timeline import REPORT
 from deployments.tracing import follows
 from node.models import Peer

@@ -9,7 +9,7 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
-from deployments.remote.volume.messages import LIST
+from deployments.volume.remote.messages import LIST
 from deployments.volume.unnamed import unnamed_drop
 from node.models import Node, Peer, Volume
 from node.peers.selectors.agreements import allowed_at, may_ask

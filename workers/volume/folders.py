@@ -22,7 +22,7 @@ from typing import Any
 
 import psutil
 
-from deployments.files.rules.bundle import FILES_VOLUME
+from deployments.formats.bundle import FILES_VOLUME
 from deployments.rules.host_paths import reaches_engine
 from node.allowance.rules import HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name

@@ -8,10 +8,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from deployments.allocation.rules.failures import disk_hint
-from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.model import LIMIT, AllocationSpec
 from deployments.models import Allocation
-from deployments.rules.limits import LIMIT, ceiling
+from deployments.rules.failures import disk_hint
+from deployments.rules.limits import ceiling
 from deployments.services.timeline import announce, record
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources

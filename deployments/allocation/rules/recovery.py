@@ -16,8 +16,8 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.failures import OF_THE_MACHINE
 from deployments.ensemble.model import AllocationSpec, Ensemble, SupervisorSpec
+from deployments.rules.failures import OF_THE_MACHINE
 
 ONE: Final = "one"
 ALL: Final = "all"

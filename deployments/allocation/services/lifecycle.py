@@ -19,7 +19,6 @@ from django.utils import timezone
 
 from capabilities.paging import under
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.failures import failed
 from deployments.allocation.rules.health import IMAGE_CHECK
 from deployments.allocation.services.health import first_health
 from deployments.allocation.services.recovery import (
@@ -46,6 +45,7 @@ from deployments.models import (
     Part,
 )
 from deployments.rules import states
+from deployments.rules.failures import failed
 from deployments.rules.states import Desired
 from deployments.services.timeline import announce, record
 from node.machine.services.ledger import allocate, release

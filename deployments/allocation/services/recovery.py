@@ -9,12 +9,12 @@ from datetime import datetime, timedelta
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from deployments.allocation.rules import recovery
-from deployments.allocation.rules.failures import explain
 from deployments.allocation.rules.health import STARTING
 from deployments.allocation.services.uptime import ended_early
 from deployments.ensemble.model import Ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
+from deployments.rules.failures import explain
 from deployments.rules.states import Desired
 from deployments.services.stop import fail_ask
 from deployments.services.timeline import record

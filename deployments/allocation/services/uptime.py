@@ -16,9 +16,9 @@ from django.db.models import Q, QuerySet
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
-from deployments.allocation.rules.failures import OF_THE_MACHINE, explain, failed
 from deployments.models import DOCUMENTS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
+from deployments.rules.failures import OF_THE_MACHINE, explain, failed
 from deployments.services.timeline import announce
 from node.pages.rules.formats import count
 from node.wake import node_queue, wake

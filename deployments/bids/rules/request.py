@@ -14,16 +14,17 @@ from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, d
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
 from deployments.ensemble.members.machine import KVM, UEFI
 from deployments.ensemble.members.surroundings import PLATFORM
-from deployments.ensemble.model import IMAGE, KEEP, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
+from deployments.ensemble.model import IMAGE, KEEP, LIMIT, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
+from deployments.ensemble.secrets import secrets_of
 from deployments.rules.confinement import allowances_needed
-from deployments.rules.limits import LIMIT
 from deployments.rules.runtime import lasts_s
-from deployments.secret.rules.references import secrets_of
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.rules.succession import ANYBODY, Claimant
 
+# Sites before this release cannot change a part.
+PARTS_SINCE: Final = "0.3.0"
 NODES_MAX = 1_000
 PARTS_MAX = 10_000
 ALLOWANCES_MAX = 20

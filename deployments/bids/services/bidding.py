@@ -19,8 +19,8 @@ from deployments.ensemble.effects import UNMOUNTED
 from deployments.ensemble.members.machine import ALONE, KVM, UEFI
 from deployments.ensemble.members.surroundings import architecture_of
 from deployments.ensemble.model import Ensemble
-from deployments.queue.rules.demand import Demand
 from deployments.rules.confinement import lacking
+from deployments.rules.demand import Demand
 from deployments.rules.reasons import PASSING, VOLUME_HERE, Line, line
 from deployments.rules.runtime import lasts_s
 from node.allowance.services import allowed_to, way_to

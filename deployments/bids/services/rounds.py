@@ -15,7 +15,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import LATER_FEATURES, Requested
+from deployments.bids.rules.request import LATER_FEATURES, PARTS_SINCE, Requested
 from deployments.bids.rules.signed import answer_read
 from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
@@ -23,7 +23,6 @@ from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_told
 from deployments.models import Bid, BidRequest, Deployment, Part
-from deployments.remote.rules.parts import PARTS_SINCE
 from deployments.rules import states
 from deployments.rules.reasons import Line, complete, line
 from deployments.version.selectors import ensemble_in

@@ -10,11 +10,11 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.failures import NODE_LOST
 from deployments.engine.facts import Facts, Instance, Machine, Part
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules.groups import grouped
 from deployments.remote.rules.leases import patience
+from deployments.rules.failures import NODE_LOST
 from deployments.rules.states import Desired
 from node.pages.rules.formats import span
 

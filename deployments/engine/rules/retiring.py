@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
-from deployments.allocation.rules.failures import LEASE_OVER, NODE_LOST, REFUSED, STOPPED_THERE
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import Action, Discard, Explain, Retire
 from deployments.engine.rules import wording
 from deployments.engine.rules.groups import grouped
+from deployments.rules.failures import LEASE_OVER, NODE_LOST, REFUSED, STOPPED_THERE
 from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
 
 

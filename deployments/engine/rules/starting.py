@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime
 
-from deployments.allocation.rules.failures import DEPENDENCY_FAILED
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import Action, Prepare, Resume, Start, StopPredecessors, SwitchOver, WriteOff
 from deployments.engine.rules.groups import grouped
+from deployments.rules.failures import DEPENDENCY_FAILED
 from deployments.rules.states import AllocationStatus, Desired
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from capabilities.rules.product import DMS
-from deployments.allocation.rules.failures import failed, failure_line
 from deployments.engine.facts import Facts, Instance, Machine
 from deployments.ensemble.document import allocation_document
+from deployments.rules.failures import failed, failure_line
 from deployments.rules.reasons import Line, complete
 from deployments.rules.states import AllocationStatus, Desired, Status
 

@@ -30,7 +30,7 @@ from deployments.ensemble.model import (
 from deployments.ensemble.names import HOST_NAME, LABEL, SECRET, is_host_name
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Scalar, Tree
-from deployments.files.rules.entries import PATH_MAX
+from deployments.formats.entries import PATH_MAX
 
 _KEYS = ("ssh", "gpg")
 KEY: fragments.Schema = {

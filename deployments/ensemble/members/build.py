@@ -13,7 +13,7 @@ from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, Scalar
-from deployments.files.rules.entries import is_digest
+from deployments.formats.entries import is_digest
 
 DOCKERFILE: Final = "Dockerfile"
 DOCKERFILE_MAX_BYTES: Final = 1 << 20

@@ -16,7 +16,7 @@ from deployments.ensemble.members.surroundings import matching, read_surrounding
 from deployments.ensemble.names import ALIAS, SECRET, is_host_name
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.files.rules.entries import TIME, is_digest
+from deployments.formats.entries import TIME, is_digest
 
 GRACE: Final = "stop_grace_period"
 GRACE_MAX_S = 600.0

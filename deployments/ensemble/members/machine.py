@@ -22,7 +22,7 @@ from deployments.ensemble.members.container import (
     read_files,
 )
 from deployments.ensemble.members.fields import Fields, Shape, fields, read_duration
-from deployments.files.rules.entries import is_digest
+from deployments.formats.entries import is_digest
 
 MIB: Final = 1 << 20
 # The emulator itself takes this part of the memory.

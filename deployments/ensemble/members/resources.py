@@ -6,10 +6,9 @@ from typing import Any
 
 from deployments.ensemble import fragments, units
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
-from deployments.ensemble.model import GpuSpec, ResourceSpec
+from deployments.ensemble.model import LIMIT, OFFER, GpuSpec, ResourceSpec
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.rules.limits import LIMIT, OFFER
 
 _SIZE = fragments.amount("how much, such as 1, 512MiB or 2GB", "GiB")
 _CLOCK = fragments.amount("such as 2.4GHz", "GHz")

@@ -16,7 +16,7 @@ from deployments.ensemble.model import ESCALATIONS, STRATEGIES, ContractSpec, Ed
 from deployments.ensemble.names import LABEL, NODE_NAME
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Scalar, Tree
-from deployments.matching.cost import TERMS, WEIGHT_MAX, WEIGHTS
+from node.capability.rules.comparator import TERMS, WEIGHT_MAX, WEIGHTS
 
 EDGE: fragments.Schema = {
     "edges": fragments.items(fragments.TEXT, "the two nodes", minItems=2, maxItems=2),

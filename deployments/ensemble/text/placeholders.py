@@ -31,7 +31,7 @@ from deployments.ensemble.problems import Mark, Report
 from deployments.ensemble.text.scalars import NotFinite
 from deployments.ensemble.text.scalars import resolve as scalar_value
 from deployments.ensemble.text.source import decode
-from deployments.files.rules.repository import is_address
+from deployments.formats.repository import is_address
 
 # `{{ end }}` and `{{ else }}` close blocks of Go templates, which commands such as `docker inspect -f` take.
 _BRACES = re.compile(r"\{\{[ \t]*(?!(?:end|else)\b)([A-Za-z_][A-Za-z0-9_.-]*)[ \t]*\}\}")

@@ -19,8 +19,8 @@ from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
-from deployments.queue.rules.demand import LASTS
 from deployments.rules import states
+from deployments.rules.demand import LASTS
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at

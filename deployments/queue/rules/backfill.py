@@ -21,7 +21,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from capabilities.rules.refusal import Reason
-from deployments.queue.rules.demand import Demand, FreeCapacity, together
+from deployments.rules.demand import Demand, FreeCapacity, together
 from node.machine.rules.resources import Resources
 
 # The ends of running workloads are grouped into so many moments, each at the time of its first end. So a start may be

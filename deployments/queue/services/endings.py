@@ -10,9 +10,9 @@ from uuid import UUID
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
 from deployments.queue.rules.backfill import Ending
-from deployments.queue.rules.demand import LASTS
 from deployments.queue.services.holdings import Holdings
 from deployments.rules import states
+from deployments.rules.demand import LASTS
 from node.machine.rules.succession import Entry
 
 

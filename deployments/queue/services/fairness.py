@@ -16,8 +16,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity, Team
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import Deployment
-from deployments.queue.models import QueueGroup
+from deployments.models import Deployment, QueueGroup, UsageHour
 from deployments.queue.rules.fairness import (
     Asking,
     Group,
@@ -29,9 +28,8 @@ from deployments.queue.rules.fairness import (
     why,
 )
 from deployments.rules import states
+from deployments.rules.hours import HOUR, MIB, hour_of
 from deployments.selectors import in_queue
-from deployments.usage.models import UsageHour
-from deployments.usage.rules import HOUR, MIB, hour_of
 from node.models import Node, Onboarding
 from node.selectors import amount_of
 

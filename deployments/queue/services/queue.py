@@ -19,11 +19,11 @@ from deployments.bids.services import bidding
 from deployments.bids.services.rounds import refused_lately, sites_to_ask
 from deployments.ensemble.model import Ensemble
 from deployments.models import BidRequest, Deployment
-from deployments.queue.rules.demand import Demand
 from deployments.queue.rules.fairness import ARRIVAL
 from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
+from deployments.rules.demand import Demand
 from deployments.rules.reasons import Line, line, may_pass, queued_for
 from deployments.selectors import in_queue
 from deployments.services.timeline import announce, record

@@ -15,9 +15,9 @@ from deployments.bids.services.predecessors import replaced_by
 from deployments.bids.services.rounds import own_nodes
 from deployments.models import Deployment
 from deployments.queue.rules.backfill import Outlook, Waiting, look
-from deployments.queue.rules.demand import Demand, FreeCapacity, impossible
 from deployments.queue.services.endings import endings
 from deployments.queue.services.holdings import holdings_on
+from deployments.rules.demand import Demand, FreeCapacity, impossible
 from deployments.rules.reasons import VOLUME_HERE
 from node.machine.rules.resources import Resources
 from node.machine.rules.succession import Claimant, Holder, Predecessors

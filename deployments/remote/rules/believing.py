@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from deployments.allocation.rules.failures import LEASE_OVER, STOPPED_THERE
 from deployments.allocation.rules.health import HEALTHY, NONE
 from deployments.remote.rules.reports import InstanceReport, Observed
+from deployments.rules.failures import LEASE_OVER, STOPPED_THERE
 from deployments.rules.outcomes import UNCONFIRMED
 from deployments.rules.states import SHUTTING_DOWN, UNWANTED, AllocationStatus, Desired
 

@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
 
 from deployments.rules.reasons import Line, complete
 from deployments.rules.states import Desired, PartState
-
-# Sites before this release cannot change a part.
-PARTS_SINCE: Final = "0.3.0"
 
 
 def begins(state: PartState, desired: Desired) -> bool:

@@ -17,8 +17,8 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
-from deployments.remote.services.grants import ensemble_path
 from deployments.remote.services.leases import lease_of
+from deployments.rules.paths import ensemble_path
 from node.models import Peer
 from node.peers.selectors.names import site_name
 from node.peers.services.sending import ask, of_peer

@@ -15,7 +15,6 @@ from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.rules.failures import REFUSED
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.messages import JobState
@@ -24,10 +23,11 @@ from deployments.remote.services.grants import ensemble_ungrant
 from deployments.remote.services.parts import instances_of
 from deployments.remote.services.received_reports import gone, part_heard, ports_of, report_take, unreconciled
 from deployments.remote.services.wanted import ALLOCATE, COMMIT, PART, Message
-from deployments.remote.volume.selectors import MISSING
 from deployments.rules import states
+from deployments.rules.failures import REFUSED
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
+from deployments.volume.remote.selectors import MISSING
 from node.peers.exclusions import CODE as PEER_ENDED
 from node.volume.people import COMPARE
 from node.wake import NETWORK, wake

@@ -14,11 +14,7 @@ from capabilities.models import Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_identity
 from capabilities.services import grant
-
-
-def ensemble_path(ensemble_id: str) -> str:
-    """Return the capability that includes everything about one ensemble."""
-    return f"/dms/ensemble/{ensemble_id}"
+from deployments.rules.paths import ensemble_path
 
 
 def ensemble_grant(did: str, ensemble_id: str) -> None:

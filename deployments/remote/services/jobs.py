@@ -20,16 +20,16 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.services.bid_terms import hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_unlock
-from deployments.bids.services.received_requests import RECEIVED
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
 from deployments.queue.services.turns import SHORTAGES
+from deployments.remote.services.received_requests import RECEIVED
 from deployments.rules import states
 from deployments.rules.reasons import sentence
 from deployments.rules.versions import narrowed
+from deployments.services.confinement import refuse_forbidden
 from deployments.services.stop import stop_ask
-from deployments.services.submit import refuse_forbidden
 from deployments.version.selectors import ensemble_in
 from node.models import Node
 from node.pages.live import changed

@@ -12,7 +12,6 @@ from typing import Any
 
 from django.db.models import QuerySet
 
-from deployments.allocation.rules.failures import REFUSED, STOPPED_THERE, failed
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
 from deployments.nodes.services.loss import note_node_back, note_node_lost
@@ -23,12 +22,13 @@ from deployments.remote.rules.parts import state_when_confirmed
 from deployments.remote.rules.reports import InstanceReport, Observed
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
-from deployments.remote.volume.services import volumes_mounted_there
 from deployments.rules import states
+from deployments.rules.failures import REFUSED, STOPPED_THERE, failed
 from deployments.rules.outcomes import UNCONFIRMED
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
+from deployments.volume.remote.services import volumes_mounted_there
 from node.models import Node
 from node.peers.selectors.names import site_name
 from node.volume.people import COMPARE

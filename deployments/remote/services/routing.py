@@ -13,7 +13,7 @@ from typing import Any, Final
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Job, Part
-from deployments.remote.services.grants import ensemble_path
+from deployments.rules.paths import ensemble_path, path_at
 from deployments.selectors import with_id
 from node.actors.rules.envelope import Payload
 from node.models import Node, Peer
@@ -39,11 +39,6 @@ def site_of(allocation: Allocation) -> str:
     """Return the DID of the site that runs an allocation; empty for this site."""
     found = Node.known.filter(pk=allocation.node_id).values_list("site", flat=True).first()
     return found or ""
-
-
-def path_at(deployment_id: str, what: str) -> str:
-    """Return the path of a provider's behavior for allocations of an ensemble; `what` is logs, stats, exec, ..."""
-    return f"{ensemble_path(deployment_id)}/allocation/{what}"
 
 
 def route_to_allocation(

@@ -17,13 +17,12 @@ from deployments.placement.services.commit import deadline_of
 from deployments.remote.messages import WantedInstance
 from deployments.remote.rules.leases import Lease
 from deployments.remote.rules.wishes import wish_sent
-from deployments.remote.services.grants import ensemble_path
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import environment_of, instances_of
-from deployments.remote.services.routing import path_at
-from deployments.remote.volume.selectors import as_stored
+from deployments.rules.paths import ensemble_path, path_at
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired, PartState
 from deployments.version.selectors import ensemble_in
+from deployments.volume.remote.selectors import as_stored
 from node.models import Peer
 from node.volume.people import PEOPLE_SINCE, person_key
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from deployments.logs.rules.text import NOTICE, Piece
+from deployments.logs.text import NOTICE, Piece
 
 MASK: Final = b"***"
 LEAST_BYTES: Final = 8

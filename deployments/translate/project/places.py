@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
-from deployments.files.rules.repository import is_address
+from deployments.formats.repository import is_address
 
 
 def beside(folder: str, path: str) -> str:

@@ -8,9 +8,9 @@ from typing import Any
 import click
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs.rules.frames import NOTICE
-from deployments.logs.rules.query import PREVIOUS
-from deployments.logs.rules.text import is_lost
+from deployments.logs.frames import NOTICE
+from deployments.logs.query import PREVIOUS
+from deployments.logs.text import is_lost
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Safe
 from dmsweb.cli.common.session import Session, verb

@@ -16,7 +16,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
-from deployments.files.rules.ignore import Ignored
+from deployments.formats.ignore import Ignored
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line

@@ -15,9 +15,9 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import Parsed, parse
 from deployments.ensemble.problems import Mark, Problem, Report
+from deployments.ensemble.secrets import secrets_of
 from deployments.ensemble.text.placeholders import resolve_placeholders, sources_of
 from deployments.ensemble.text.source import decode, read, read_stream
-from deployments.secret.rules.references import secrets_of
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.files.context import packed_by, there, with_contexts

@@ -17,8 +17,8 @@ from deployments.ensemble.problems import Mark, Report
 from deployments.ensemble.text.load import load
 from deployments.ensemble.text.placeholders import UNPACKED
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.files.rules.entries import FILE, FOLDER, is_digest
-from deployments.files.rules.repository import is_address
+from deployments.formats.entries import FILE, FOLDER, is_digest
+from deployments.formats.repository import is_address
 from dmsweb.cli.files.luggage import Luggage
 
 # Returns the digest of a folder with a Dockerfile at this path in it; empty if there is no such folder.

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.entries import FILE, FOLDER, time_of
-from deployments.files.rules.ignore import Ignored
-from deployments.files.rules.repository import is_address
+from deployments.formats.entries import FILE, FOLDER, time_of
+from deployments.formats.ignore import Ignored
+from deployments.formats.repository import is_address
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import fetch

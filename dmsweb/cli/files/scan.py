@@ -16,8 +16,8 @@ from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import Bundle, digest_of
-from deployments.files.rules.entries import (
+from deployments.formats.bundle import Bundle, digest_of
+from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
@@ -30,7 +30,7 @@ from deployments.files.rules.entries import (
     shown,
     time_of,
 )
-from deployments.files.rules.ignore import Ignored
+from deployments.formats.ignore import Ignored
 
 # On average so many small files share a chunk, unless it is full before.
 TOGETHER: Final = 64

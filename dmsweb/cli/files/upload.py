@@ -11,8 +11,8 @@ from typing import TypeVar
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.bundle import frame
-from deployments.files.rules.ignore import Ignored
+from deployments.formats.bundle import frame
+from deployments.formats.ignore import Ignored
 from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.scan import Scanned, scan

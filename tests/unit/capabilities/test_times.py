@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.units import UnitFault, duration_ns
-from deployments.logs.rules.query import from_params
+from deployments.logs.query import from_params
 from deployments.quota.rules import KINDS
 from dmsweb.api.lists import TimeField
 from dmsweb.cli.common.options import Seconds

@@ -13,7 +13,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments import behaviors, outside
 from deployments.engine.advance import deployment_advance
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from deployments.models import Deployment
 from deployments.rules import states
 from dmsweb.accounts.services import user_create

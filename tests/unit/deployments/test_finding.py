@@ -9,7 +9,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment
 from deployments.selectors import deployment_get
-from deployments.services.submit import deployment_submit
+from deployments.submit import deployment_submit
 from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db

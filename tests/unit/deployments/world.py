@@ -16,7 +16,7 @@ from capabilities.models import Identity
 from deployments.allocation.services.lifecycle import Ending, allocation_ended, allocation_started
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment
-from deployments.services.submit import deployment_submit, read_given
+from deployments.submit import deployment_submit, read_given
 from node.models import Node, Onboarding
 
 GIB = 1 << 30

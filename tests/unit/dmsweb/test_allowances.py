@@ -9,10 +9,10 @@ from django.utils import timezone
 from capabilities.models import AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
-from deployments.placement.plan import plan
+from deployments.plan.services import plan
+from deployments.remote.services.received_requests import request_answer
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.main import run
 from node.actors import invocation

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.results import still_held
-from deployments.logs.rules.frames import NOTICE
-from deployments.logs.rules.text import Piece, broken
+from deployments.formats.results import still_held
+from deployments.logs.frames import NOTICE
+from deployments.logs.text import Piece, broken
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.run import Watch
 from dmsweb.cli.deployment.waiting import tell_results

@@ -13,9 +13,9 @@ import pytest
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parts import for_release
-from deployments.files.rules.bundle import digest_of, unframed
-from deployments.files.rules.entries import BUNDLE_CHUNK_BYTES
-from deployments.files.rules.ignore import Ignored
+from deployments.formats.bundle import digest_of, unframed
+from deployments.formats.entries import BUNDLE_CHUNK_BYTES
+from deployments.formats.ignore import Ignored
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.deployment.translate import converted
 from dmsweb.cli.files import upload as uploading

@@ -11,7 +11,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
-from deployments.files.rules.ignore import Ignored, Patterns
+from deployments.formats.ignore import Ignored, Patterns
 from dmsweb.cli.files.context import packed_by, with_contexts
 from dmsweb.cli.files.ignore import files_of
 from dmsweb.cli.files.luggage import Luggage

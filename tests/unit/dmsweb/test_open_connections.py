@@ -24,7 +24,7 @@ from deployments.models import ExecSession, WebAddress
 from deployments.open.visits import address_of, visit_ask, visit_enter
 from deployments.outside import OUTSIDE
 from deployments.remote.services.grants import ensemble_ungrant
-from deployments.remote.volume import messages as stored
+from deployments.volume.remote import messages as stored
 from dmsweb.accounts.models import ApiToken
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
@@ -53,8 +53,8 @@ SERVED_BY = {
     "terminal": "ws/exec/<str:ticket>/",
     "volume socket": "ws/exec/<str:ticket>/",
     "forward": "ws/port/<str:ticket>/",
-    "followed log": "deployments/logs/views.py",
-    "long log": "deployments/logs/views.py",
+    "followed log": "deployments/allocation/logs.py",
+    "long log": "deployments/allocation/logs.py",
     "file": "deployments/browse/answers.py",
     "volume file": "deployments/browse/answers.py",
     "results": "deployments/files/views.py",

@@ -15,8 +15,8 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.selectors import outcome
-from deployments.bids.services.received_requests import RECEIVED, request_answer
 from deployments.models import Bid, BidRequest, Deployment
+from deployments.remote.services.received_requests import RECEIVED, request_answer
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments.world import allocation, ensemble, parse_or_refuse
@@ -107,7 +107,7 @@ def test_a_request_that_is_answered_is_told_to_open_pages(
 ) -> None:
     told: list[str] = []
     monkeypatch.setattr(
-        "deployments.bids.services.received_requests.changed", lambda *groups: told.extend(groups)
+        "deployments.remote.services.received_requests.changed", lambda *groups: told.extend(groups)
     )
     ask(lab, "ab" * 32)
     assert told == [RECEIVED]

@@ -14,7 +14,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, WebAddress
 from deployments.open.publishing import open_to_all
 from deployments.open.visits import allocation_at
-from deployments.services.removal import deployments_forget
+from deployments.removal import deployments_forget
 from dmsweb.accounts.roles import role_assign
 from node.actors.invocation import invoke
 from tests.unit.deployments.world import allocation, ensemble

@@ -30,8 +30,8 @@ from deployments.models import (
     DeploymentEvent,
     ExecSession,
 )
+from deployments.removal import take_away
 from deployments.rules import states
-from deployments.services.removal import take_away
 from dmsweb.accounts.models import LoginLink, User
 from node.models import NodeEvent, SeenNonce, UsageSample
 from tests.support.rows import instance_row

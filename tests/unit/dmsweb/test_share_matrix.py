@@ -19,11 +19,10 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent
+from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, VmImage
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
-from deployments.sharing.rules import PATHS, Level
-from deployments.vm.models import VmImage
+from deployments.rules.sharing import PATHS, Level
 from dmsweb.accounts.models import User
 from dmsweb.accounts.services import user_switch
 from dmsweb.accounts.token.services import token_create

@@ -15,8 +15,8 @@ from typing import Any
 
 import pytest
 
-from deployments.browse.rules import picture, table, text
 from deployments.outside import Command
+from deployments.rules.browsing import picture, table, text
 from workers.browse.here import KEPT, Files, program_text, request
 from workers.browse.packer import packed
 from workers.browse.program import look

@@ -12,10 +12,10 @@ from django.utils import timezone
 from capabilities.models import Token
 from capabilities.services import authorize, identity_for_peer
 from deployments.bids.rules.request import Requested
-from deployments.bids.services.received_requests import request_answer
 from deployments.models import Job
 from deployments.remote.services import jobs
-from deployments.remote.services.grants import ensemble_path
+from deployments.remote.services.received_requests import request_answer
+from deployments.rules.paths import ensemble_path
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
 from node.peers.services.peers import peer_learn

@@ -17,8 +17,8 @@ from websockets.sync.server import ServerConnection, serve
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
-from deployments.logs.rules.cursor import SECOND_NS, Cursor, pack
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.cursor import SECOND_NS, Cursor, pack
+from deployments.logs.query import LogQuery
 from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Share
 from deployments.outside import Command, Unopened
 from deployments.remote.services.reports import report_take

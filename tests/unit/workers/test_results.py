@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.files.rules.archives import END, Sieve, opened
-from deployments.files.rules.results import Left
+from deployments.formats.archives import END, Sieve, opened
+from deployments.formats.results import Left
 from deployments.models import Allocation
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.process import archive as sandbox

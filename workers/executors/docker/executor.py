@@ -16,8 +16,8 @@ from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from workers.executors.base import (
     EXECUTOR,

@@ -24,8 +24,8 @@ from pathlib import Path
 from urllib.parse import quote
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.secret.rules.masking import NOTHING, Covers, Replacer
 from workers.executors.base import ExecutorError
 from workers.executors.docker import logs

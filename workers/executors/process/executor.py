@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
-from deployments.logs.rules.query import LogQuery
-from deployments.logs.rules.text import Piece
+from deployments.logs.query import LogQuery
+from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from node.workers.stopping import leave_if_stopping
 from workers.browse.here import Files

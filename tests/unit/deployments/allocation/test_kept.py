@@ -16,8 +16,8 @@ from deployments.files.services import files_in_use
 from deployments.image.selectors import users_of
 from deployments.models import Allocation, Deployment
 from deployments.quota.services import quota_set, used_by
+from deployments.removal import deployments_delete
 from deployments.rules import states
-from deployments.services.removal import deployments_delete
 from deployments.services.stop import stop_ask
 from node.machine.rules.resources import Resources
 from node.machine.services.capacity import Fitting

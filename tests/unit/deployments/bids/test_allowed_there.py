@@ -9,9 +9,9 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
+from deployments.remote.services.received_requests import request_answer
 from deployments.rules import states
 from node.models import Allowance
 from node.outside import OUTSIDE

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan import plan
+from deployments.plan.services import plan
 from deployments.rules import states
 from node.machine.rules.gpus import Gpu
 from node.models import Node, Onboarding

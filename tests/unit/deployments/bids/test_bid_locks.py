@@ -15,9 +15,9 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.locks import PREFIX
-from deployments.bids.services.received_requests import request_answer
 from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.remote.services import jobs
+from deployments.remote.services.received_requests import request_answer
 from node.machine.services.ledger import expire, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE

@@ -6,7 +6,7 @@ import pytest
 
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid
-from deployments.placement.plan import plan
+from deployments.plan.services import plan
 from tests.unit.deployments.world import allocation, ensemble, make_node, make_owner, submit
 
 pytestmark = pytest.mark.django_db

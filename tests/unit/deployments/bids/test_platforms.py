@@ -7,12 +7,12 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deployments.allocation.api import AllocationSerializer
 from deployments.allocation.services.lifecycle import allocation_started
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import offers
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
+from deployments.entry.api.allocations import AllocationSerializer
 from deployments.models import Allocation, Bid
 from node.models import Node
 from tests.unit.deployments import world

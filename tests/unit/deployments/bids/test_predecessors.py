@@ -14,11 +14,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import rounds
 from deployments.bids.services.predecessors import claimant_of, verified_predecessors
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
-from deployments.placement.plan import plan
+from deployments.plan.services import plan
 from deployments.price.services import limit_set, question_of
 from deployments.queue.services import queue
 from deployments.queue.services.endings import endings
@@ -26,6 +25,7 @@ from deployments.queue.services.holdings import holdings_on
 from deployments.quota.services import demand_in, enforce, quota_set, used_by
 from deployments.remote.messages import BidRequestMessage
 from deployments.remote.services import jobs
+from deployments.remote.services.received_requests import request_answer
 from deployments.volume.places import places_of
 from node.machine.services import ledger
 from node.models import Node, Peer, Reservation, Volume

@@ -15,8 +15,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import resources_freed
 from deployments.models import Allocation, AllocationSample, AllocationTombstone, Deployment
 from deployments.nodes.services.loss import node_beat
+from deployments.removal import deployments_delete, take_away
 from deployments.rules import states
-from deployments.services.removal import deployments_delete, take_away
 from deployments.services.stop import stop_ask
 from deployments.usage.services import usage_uncounted
 from deployments.volume.selectors import mounted_by, mounts_of

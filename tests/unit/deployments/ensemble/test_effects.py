@@ -14,7 +14,7 @@ from deployments.bids.services.bidding import offers
 from deployments.ensemble import parse
 from deployments.ensemble.effects import IDLE
 from deployments.ensemble.schema import ensemble_schema
-from deployments.services.submit import read_given
+from deployments.submit import read_given
 from tests.support.require import ROOT
 from tests.unit.deployments import world
 
@@ -26,7 +26,7 @@ ACTED_ON = {
     "supervisor": ("deployments/allocation/rules/recovery.py", "ensemble.supervisor"),
     "scripts": ("workers/allocation/request.py", "scripts"),
     "exclude_peers": ("deployments/bids/rules/request.py", "ensemble.exclude_peers"),
-    "metadata": ("deployments/services/submit.py", 'config.metadata.get("name")'),
+    "metadata": ("deployments/submit.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),

@@ -10,13 +10,13 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parts import part_of
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, AllocationSample, Deployment
 from deployments.remote.services import jobs
 from deployments.remote.services.grants import ensemble_grant
+from deployments.remote.services.received_requests import request_answer
 from deployments.rules import states
 from node.actors.invocation import receive
 from node.actors.rules.handle import Handle

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.logs.rules.cursor import MARK_NS, SECOND_NS, Cursor, Unread, pack, place_of_tail, unpack
-from deployments.logs.rules.text import Piece, is_missing
+from deployments.logs.cursor import MARK_NS, SECOND_NS, Cursor, Unread, pack, place_of_tail, unpack
+from deployments.logs.text import Piece, is_missing
 from tests.support.examples import examples
 from workers.executors.process import shim
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from capabilities.rules.refusal import Refusal
-from deployments.logs.rules.frames import BROKEN, END, NOTICE, TEXT, framed, unpacked
+from deployments.logs.frames import BROKEN, END, NOTICE, TEXT, framed, unpacked
 
 
 @given(st.lists(st.binary(min_size=1, max_size=9), max_size=6), st.integers(1, 20))

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
-from deployments.logs.rules.query import LogQuery, from_params
-from deployments.logs.rules.text import LINE_MAX_BYTES, notice, rendered
+from deployments.logs.query import LogQuery, from_params
+from deployments.logs.text import LINE_MAX_BYTES, notice, rendered
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 AT = 1_769_860_800_000_000_000

@@ -8,12 +8,12 @@ import pytest
 from django.utils import timezone
 
 from deployments.bids.rules.request import Requested
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation
 from deployments.nodes.services.loss import node_beat
 from deployments.remote.services import jobs
+from deployments.remote.services.received_requests import request_answer
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world

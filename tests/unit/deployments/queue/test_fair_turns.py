@@ -15,7 +15,6 @@ from capabilities.models import Identity, Organisation, Team
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment, QueueGroup, UsageHour
 from deployments.queue.rules.backfill import Outlook, Waiting, look
-from deployments.queue.rules.demand import Demand, FreeCapacity
 from deployments.queue.rules.fairness import (
     HALF_LIFE_S,
     Asking,
@@ -28,7 +27,8 @@ from deployments.queue.rules.fairness import (
 )
 from deployments.queue.services.fairness import capacity, held_now, order_of, use_count, weight_set
 from deployments.queue.services.queue import places, standing
-from deployments.usage.rules import hour_of
+from deployments.rules.demand import Demand, FreeCapacity
+from deployments.rules.hours import hour_of
 from node.machine.rules.ledger import UNKNOWN, view_of
 from node.machine.rules.resources import Resources
 from node.models import Node

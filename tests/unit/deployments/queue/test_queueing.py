@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from deployments.queue.rules.backfill import MOMENTS_MAX, Ending, Outlook, Turn, Waiting, look
-from deployments.queue.rules.demand import Demand, FreeCapacity, impossible
+from deployments.rules.demand import Demand, FreeCapacity, impossible
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.ledger import UNKNOWN, Headroom, view_of
 from node.machine.rules.resources import Resources, sum_of

@@ -13,11 +13,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.placement.plan import plan
-from deployments.queue.rules.demand import Demand
+from deployments.plan.services import plan
 from deployments.quota.rules import KINDS, UNLIMITED, Amounts, Limits, broken, read_limits
 from deployments.quota.services import limits_of, quota_set, used_by
 from deployments.rules import states
+from deployments.rules.demand import Demand
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.machine.rules.resources import Resources

@@ -20,17 +20,16 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.bids.rules.request import Requested
 from deployments.bids.rules.signed import answer_read
-from deployments.bids.services import received_requests
-from deployments.bids.services.received_requests import request_answer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
 from deployments.ensemble.parts import part_of
+from deployments.entry.behaviors import sites as behaviors_remote
 from deployments.files.behaviors import allocation_results
 from deployments.files.messages import ResultsRequest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
-from deployments.remote import behaviors as behaviors_remote
 from deployments.remote.messages import BidRequestMessage
-from deployments.remote.services import jobs
+from deployments.remote.services import jobs, received_requests
+from deployments.remote.services.received_requests import request_answer
 from deployments.remote.services.reports import (
     digest_of,
     report_answered,
@@ -38,8 +37,8 @@ from deployments.remote.services.reports import (
     report_heard,
     report_lost,
 )
-from deployments.remote.services.routing import path_at
 from deployments.rules import states
+from deployments.rules.paths import path_at
 from deployments.services.stop import overdue_stop
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation

@@ -16,9 +16,9 @@ from deployments.bids.rules.signed import refusal_sign
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Share
-from deployments.remote.services.grants import ensemble_path
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.rules import states
+from deployments.rules.paths import ensemble_path
 from deployments.services.unconfirmed_ends import unreached
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer

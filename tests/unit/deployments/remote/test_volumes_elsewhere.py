@@ -17,10 +17,10 @@ from capabilities.services import grant, identity_for_peer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.names import VOLUME as VOLUME_NAME
 from deployments.models import Deployment, Share
-from deployments.remote.volume import messages
-from deployments.remote.volume.messages import StoredVolume
-from deployments.remote.volume.selectors import demand_stored
-from deployments.remote.volume.services import volume_assign, volumes_compare
+from deployments.volume.remote import messages
+from deployments.volume.remote.messages import StoredVolume
+from deployments.volume.remote.selectors import demand_stored
+from deployments.volume.remote.services import volume_assign, volumes_compare
 from deployments.volume.removal import volume_delete
 from node.actors.invocation import invoke
 from node.models import Peer, Volume

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from capabilities.rules.refusal import Reason
-from deployments.allocation.rules.failures import CAUSES, failure_line
+from deployments.rules.failures import CAUSES, failure_line
 from deployments.rules.reasons import MEMBERS, line, not_placed, sentence, shortage, too_late
 from workers.executors.base import Cause
 

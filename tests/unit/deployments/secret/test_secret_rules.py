@@ -13,9 +13,9 @@ from capabilities.key.rules.sealing import open_sealed, seal_for
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
 from deployments.ensemble import parse, parse_document
-from deployments.logs.rules.text import Piece
+from deployments.ensemble.secrets import filled, named_in
+from deployments.logs.text import Piece
 from deployments.secret.rules.masking import Covers, shown, stand_ins
-from deployments.secret.rules.references import filled, named_in
 from deployments.secret.rules.registries import host_in, login_name, registry_of
 from deployments.translate import translate
 from tests.unit.deployments import world

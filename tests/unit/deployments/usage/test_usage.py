@@ -10,7 +10,7 @@ from capabilities.models import Identity
 from capabilities.services import identity_for_peer
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, AllocationAttempt, AllocationSample, UsageHour
-from deployments.services.removal import deployments_delete, take_away
+from deployments.removal import deployments_delete, take_away
 from deployments.usage.rules import By, Period
 from deployments.usage.selectors import usage_of
 from deployments.usage.services import usage_sweep

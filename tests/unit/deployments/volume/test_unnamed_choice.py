@@ -11,8 +11,8 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment
+from deployments.removal import deployments_delete, deployments_forget
 from deployments.rules import states
-from deployments.services.removal import deployments_delete, deployments_forget
 from deployments.volume.selectors import mounts_of
 from deployments.volume.unnamed import going_with, note_unused, unnamed_take
 from node.models import Node, Onboarding, Volume

@@ -16,7 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import deployment_start
 from deployments.models import Deployment
 from deployments.nodes.services.loss import node_beat
-from deployments.placement.plan import plan
+from deployments.plan.services import plan
 from deployments.rules import states
 from deployments.rules.reasons import VOLUME_HERE
 from deployments.services.stop import stop_ask

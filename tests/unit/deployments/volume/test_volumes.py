@@ -20,10 +20,10 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.queue.rules.demand import Demand
 from deployments.quota.services import quota_reasons, quota_set, used_by
-from deployments.services.teams import team_set
-from deployments.sharing.rules import Level
+from deployments.rules.demand import Demand
+from deployments.rules.sharing import Level
+from deployments.sharing.teams import team_set
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke

@@ -17,6 +17,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
+from deployments import removal
 from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import drop_leases
 from deployments.allocation.services.recovery import START, STOP
@@ -28,7 +29,6 @@ from deployments.engine.bidding import PREPARE_NETWORK
 from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.services import removal
 from deployments.services.stop import ADVANCE, stop_ask
 from node.machine.services import ledger
 from node.models import Node

@@ -21,8 +21,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import PLATFORM
+from deployments.ensemble.secrets import LOGIN
 from deployments.image.rules import ALWAYS, image_of
-from deployments.secret.rules.references import LOGIN
 from deployments.secret.rules.registries import registry_of
 from workers.executors.base import BUILDING, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine

@@ -27,7 +27,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import HOST
 from deployments.ensemble.model import NO_NETWORK
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from workers.executors.base import BUILDING, Cause, Context, ExecutionRequest, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words

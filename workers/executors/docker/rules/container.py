@@ -20,7 +20,7 @@ from typing import Any
 from deployments.ensemble.members.container import BUNDLE, MODIFIED, URL
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
-from deployments.files.rules.archives import dated, opened
+from deployments.formats.archives import dated, opened
 from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF

@@ -17,7 +17,7 @@ from typing import Any
 
 from docker.errors import APIError
 
-from deployments.logs.rules.query import LogQuery
+from deployments.logs.query import LogQuery
 from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutionRequest
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine

@@ -1,0 +1,1 @@
+"""REST resources that serve several topics at once."""

@@ -1,0 +1,307 @@
+"""REST resources of allocations, and of the tombstones that remain of deleted ones."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import ClassVar
+
+from django.db.models import QuerySet
+from django.http import HttpResponseBase
+from drf_spectacular.types import OpenApiTypes
+from drf_spectacular.utils import OpenApiParameter, extend_schema
+from rest_framework import serializers, viewsets
+from rest_framework.decorators import action
+from rest_framework.generics import get_object_or_404
+from rest_framework.request import Request
+from rest_framework.response import Response
+
+from capabilities.caller import address_of, identity_of
+from capabilities.paging import under
+from capabilities.rules.times import HINT
+from deployments.allocation.logs import answer
+from deployments.browse.api import FILES_ACTIONS, FilesMixin
+from deployments.browse.services import Place
+from deployments.exec.services import EXEC
+from deployments.files.views import results_answer
+from deployments.logs import frames
+from deployments.logs.query import STREAMS
+from deployments.models import (
+    DOCUMENTS,
+    Allocation,
+    AllocationAttempt,
+    AllocationSample,
+    AllocationTombstone,
+)
+from deployments.selectors import allocations_visible_to, demand_on, tombstones_visible_to
+from node.machine.services.kept import kept_size
+from node.models import DOCUMENTS as NODE_DOCUMENTS
+from node.pages.lists import listed, page_of
+from node.pages.verbs import Members, Verb, Verbs
+from node.peers.selectors.names import SiteNames
+
+
+class AllocationSerializer(serializers.ModelSerializer[Allocation]):
+    """An allocation: one workload of a deployment."""
+
+    owner = serializers.CharField(source="owner.did", read_only=True)
+    node = serializers.CharField(source="node.name", read_only=True)
+    deployment_id = serializers.CharField(read_only=True)
+    site = serializers.CharField(
+        source="node.site",
+        read_only=True,
+        help_text="DID of the other site that runs it; empty for this site.",
+    )
+    site_name = serializers.SerializerMethodField()
+    job_of = serializers.SerializerMethodField(
+        help_text="Name of the site that orchestrates it; empty for this site."
+    )
+    standing = serializers.CharField(
+        read_only=True, help_text="The status, or `node lost` while its node is lost."
+    )
+
+    kept_bytes = serializers.IntegerField(
+        read_only=True,
+        default=0,
+        help_text="The files in its ended container on a node of this site; they go with the deployment.",
+    )
+
+    def get_site_name(self, row: Allocation) -> str:
+        """Return this site's name for the other site that runs the allocation, empty when it runs here."""
+        return self._names.name(row.node.site)
+
+    def get_job_of(self, row: Allocation) -> str:
+        """Return the name of the other site that orchestrates the deployment, empty for this site."""
+        return self._names.name(row.deployment.site)
+
+    @cached_property
+    def _names(self) -> SiteNames:
+        return SiteNames()
+
+    class Meta:
+        model = Allocation
+        fields = (
+            "id",
+            "deployment_id",
+            "job_of",
+            "owner",
+            "node",
+            "site",
+            "site_name",
+            "ensemble_node",
+            "name",
+            "type",
+            "executor",
+            "level",
+            "dns_name",
+            "ports",
+            "priv_addr",
+            "exposed",
+            "status",
+            "standing",
+            "reason",
+            "detail",
+            "progress",
+            "exit_code",
+            "health",
+            "health_detail",
+            "health_failures",
+            "health_checked_at",
+            "notes",
+            "kept_bytes",
+            "attempt",
+            "up_at",
+            "early_ends",
+            "restart_why",
+            "restart_at",
+            "created_at",
+            "started_at",
+            "ended_at",
+        )
+
+
+class AttemptSerializer(serializers.ModelSerializer[AllocationAttempt]):
+    """One start of an allocation: why it was started, and how it ended."""
+
+    class Meta:
+        model = AllocationAttempt
+        fields = (
+            "number",
+            "execution_id",
+            "why",
+            "asked_at",
+            "started_at",
+            "ended_at",
+            "cause",
+            "detail",
+            "exit_code",
+        )
+
+
+class AllocationSampleSerializer(serializers.ModelSerializer[AllocationSample]):
+    """The resource use of an allocation at one moment. Counters run from the start of its attempt."""
+
+    class Meta:
+        model = AllocationSample
+        fields = (
+            "at",
+            "attempt",
+            "cpu_ns",
+            "cpu_percent",
+            "ram_used_bytes",
+            "ram_limit_bytes",
+            "rx_bytes",
+            "tx_bytes",
+            "read_bytes",
+            "written_bytes",
+            "disk_used_bytes",
+            "pids",
+            "gpus",
+        )
+
+
+class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
+    """Allocations: the workloads of deployments."""
+
+    capability: ClassVar = {
+        "logs": "/dms/node/deployment/logs",
+        "results": EXEC,
+        "samples": "/dms/node/allocation/stats",
+        **dict.fromkeys(FILES_ACTIONS, EXEC),
+        "": "/dms/node/allocations/list",
+    }
+    verbs: ClassVar = {
+        "stop": Verb("/dms/node/allocation/stop"),
+        "restart": Verb("/dms/node/allocation/restart"),
+    }
+    addressed = ("id", "allocation_name")
+    serializer_class = AllocationSerializer
+    queryset = Allocation.objects.none()
+    lookup_value_regex = "[^/]+"
+    filterset_fields: ClassVar = {
+        "deployment": ["exact"],
+        "status": ["exact", "in"],
+        "executor": ["exact"],
+        "type": ["exact"],
+        "node__name": ["exact"],
+        "node__site": ["exact"],
+        "deployment__site": ["exact"],
+    }
+    ordering_fields: ClassVar = ["created_at", "started_at", "name", "status", "level", "kept_bytes"]
+    search_fields: ClassVar = ["id", "name", "dns_name"]
+    ordering: ClassVar = ["-created_at", "pk"]
+
+    def get_queryset(self) -> QuerySet[Allocation]:
+        rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
+        rows = rows.annotate(kept_bytes=kept_size())
+        left_out = (*under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
+        return rows.defer("spec", *left_out) if self.action == "list" else rows
+
+    def row(self) -> Members:
+        """Name the allocation by its id, which begins with that of its deployment."""
+        return {"id": self.key.partition("_")[0], "allocation_name": self.key}
+
+    def files_of(self, request: Request, pk: str) -> Place:
+        """Return the files of an allocation that runs, or that has ended and left results."""
+        allocation = get_object_or_404(self.get_queryset().select_related("deployment"), pk=pk)
+        demand_on(identity_of(request), allocation.deployment, EXEC)
+        return Place(
+            allocation=allocation,
+            identity=identity_of(request),
+            source="rest",
+            remote_addr=address_of(request),
+        )
+
+    @extend_schema(
+        parameters=[
+            OpenApiParameter("stream", enum=list(STREAMS), description="The stream to read."),
+            OpenApiParameter("tail", int, description="Return only this many lines, the last ones."),
+            OpenApiParameter("follow", bool, description="Send new lines until the allocation ends."),
+            OpenApiParameter("since", str, description=f"Only lines from this time on: {HINT}."),
+            OpenApiParameter("until", str, description="Only lines up to this time; same form as `since`."),
+            OpenApiParameter("search", str, description="Only lines that contain this text."),
+            OpenApiParameter(
+                "ignore_case", bool, description="Search without regard to upper and lower case."
+            ),
+            OpenApiParameter(
+                "context", int, description="Number of lines to show before and after each match."
+            ),
+            OpenApiParameter("timestamps", bool, description="Put the time before each line."),
+            OpenApiParameter("attempt", str, description="The number of an attempt, or `previous`."),
+            OpenApiParameter("download", bool, description="Send the log as a file to save."),
+            OpenApiParameter("gzip", bool, description="Send the log as a file compressed with gzip."),
+            OpenApiParameter(
+                "frames",
+                bool,
+                description="Send frames: a letter, a length in 4 bytes, the part. t text, n notice, e end, x broken.",
+            ),
+        ],
+        responses={
+            (200, "text/plain"): OpenApiTypes.STR,
+            (200, "application/gzip", frames.CONTENT_TYPE): OpenApiTypes.BINARY,
+        },
+    )
+    @action(detail=True, filterset_fields=(), search_fields=())
+    def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
+        """Read the allocation's log as text; with `follow` until it ends or the caller leaves."""
+        allocation = get_object_or_404(self.get_queryset().select_related("deployment"), pk=pk)
+        return answer(allocation, identity_of(request), request.query_params)
+
+    @extend_schema(
+        parameters=[
+            OpenApiParameter(
+                "file", str, description="Only this file or folder; its last name is in the archive."
+            ),
+            OpenApiParameter(
+                "offset", int, description="Without a file: leave out so many bytes, to continue a download."
+            ),
+        ],
+        responses={(200, "application/x-tar"): OpenApiTypes.BINARY},
+    )
+    @action(detail=True, filterset_fields=(), search_fields=())
+    def results(self, request: Request, pk: str = "") -> HttpResponseBase:
+        """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
+        allocation = get_object_or_404(self.get_queryset(), pk=pk)
+        demand_on(identity_of(request), allocation.deployment, EXEC)
+        offset = request.query_params.get("offset", "0")
+        place = request.query_params.get("file", "")
+        return results_answer(
+            allocation, identity_of(request), place, int(offset[:19]) if offset.isdecimal() else 0
+        )
+
+    @listed(AttemptSerializer)
+    def attempts(self, request: Request, pk: str = "") -> Response:
+        """List the attempts of the allocation: why each was started and how it ended, newest first."""
+        return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).attempts.order_by("-number"))
+
+    @listed(AllocationSampleSerializer)
+    def samples(self, request: Request, pk: str = "") -> Response:
+        """List what the allocation used, newest first."""
+        return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).samples.order_by("-at"))
+
+
+class TombstoneSerializer(serializers.ModelSerializer[AllocationTombstone]):
+    """The record of an allocation that was started and whose deployment is deleted."""
+
+    class Meta:
+        model = AllocationTombstone
+        fields = "__all__"
+
+
+class TombstoneViewSet(viewsets.ReadOnlyModelViewSet[AllocationTombstone]):
+    """Records of allocations whose deployments are deleted."""
+
+    capability: ClassVar = "/dms/node/deployment/list"
+    serializer_class = TombstoneSerializer
+    queryset = AllocationTombstone.objects.none()
+    lookup_value_regex = "[^/]+"
+    filterset_fields: ClassVar = {
+        "deployment_id": ["exact"],
+        "node_name": ["exact"],
+        "deleted_at": ["gte", "lte"],
+    }
+    ordering_fields: ClassVar = ["deleted_at", "started_at", "ended_at", "name"]
+    search_fields: ClassVar = ["allocation_id", "deployment_name", "image"]
+    ordering: ClassVar = ["-deleted_at", "allocation_id"]
+
+    def get_queryset(self) -> QuerySet[AllocationTombstone]:
+        return tombstones_visible_to(identity_of(self.request))

@@ -1,0 +1,1 @@
+"""Behaviors of allocations, plans, secrets and other sites."""

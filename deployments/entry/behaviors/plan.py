@@ -1,0 +1,85 @@
+"""The behavior that plans a deployment without submitting it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from pydantic import Field
+
+from deployments.engine.preview import launch_of
+from deployments.messages import NewDeploymentRequest, PlannedAction
+from deployments.plan.services import plan
+from deployments.secret.services import demand_secrets
+from deployments.submit import read_given
+from deployments.volume.told import volumes_told
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+from node.machine.services.hardware import usage_of
+
+
+class PlanResponse(Message):
+    """The placement that a deployment would get now. Amounts: `cpu_cores`, `ram_bytes`, `disk_bytes`, `gpus`."""
+
+    placeable: bool
+    would_queue: bool = Field(description="It does not fit now, but may fit later: `Queue` helps.")
+    ahead: int = Field(description="Number of deployments that are ahead in the queue.")
+    actions: list[PlannedAction] = Field(
+        default_factory=list,
+        description="What the engine would do with these bids, in its order, if every node does what it is asked.",
+    )
+    placements: list[dict[str, Any]] = Field(
+        description="subject (ensemble node), peer, site (DID; empty: this site), site_name, cost, terms (its parts), "
+        "price (for an hour), why, allocations, resources, ports."
+    )
+    reasons: list[dict[str, Any]] = Field(
+        description="Every failed check: subject, peer, check, message, path, needed, available, hint."
+    )
+    allocations: list[dict[str, Any]] = Field(description="The resources that each allocation needs.")
+    totals: dict[str, Any] = Field(
+        description="needed, and the ledger: onboarded, allocated, committed, volumes, images, kept_containers, free, "
+        "used_by_others."
+    )
+    price: dict[str, Any] = Field(
+        default_factory=dict,
+        description="The sum for an hour: amounts by currency, unpriced (how many parts have no price), words.",
+    )
+    warnings: list[dict[str, Any]] = Field(
+        default_factory=list,
+        description="Members without effect and other doubtful parts: path, line, column, message, hint.",
+    )
+    volumes: list[dict[str, Any]] = Field(
+        default_factory=list,
+        description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one), "
+        "note (a sentence, if there is more to say).",
+    )
+
+
+@behavior("/dms/node/deployment/plan", request=NewDeploymentRequest, response=PlanResponse)
+def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
+    """Plan a deployment without submitting it: return the engine's actions, and its place or why it has none."""
+    usage = usage_of(call.node)
+    given = read_given(request.ensemble, strict=request.strict)
+    demand_secrets(call.invoker, given.parsed.required())
+    made = plan(
+        owner=call.invoker,
+        node=call.node,
+        ensemble=given,
+        usage=usage,
+        name=request.name,
+        replace_same=request.replace,
+        queue_wanted=request.queue,
+    )
+    config, called = made.trial.ensemble, made.trial.deployment.name
+    return PlanResponse(
+        placeable=made.placeable,
+        would_queue=made.would_queue,
+        ahead=made.ahead,
+        actions=launch_of(made.trial, call.now),
+        placements=made.placements,
+        reasons=made.reasons,
+        allocations=made.allocations,
+        totals=made.totals,
+        price=made.price.document(),
+        warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
+        volumes=[told.document() for told in volumes_told(call.invoker, config, called)],
+    )

@@ -1,0 +1,236 @@
+"""Behaviors between orchestrator and provider: bids, commits, jobs, and control of their allocations.
+
+Those for allocations are below `/dms/ensemble/<id>/allocation`, and each is a capability of its own. They also check
+that the caller orchestrates the job.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.sampling import Wave
+from deployments.bids.services.sampling import request_key
+from deployments.engine import provider
+from deployments.engine.wishes import (
+    allocation_restart_ask,
+    allocation_start_ask,
+    allocation_stop_ask,
+)
+from deployments.exec.behaviors import ExecResponse, exec_ticket
+from deployments.inbox.answers import check_known, health_of, log_part, usage_of
+from deployments.models import Allocation, Deployment
+from deployments.open.behaviors import OpenResponse, open_ticket
+from deployments.remote import messages
+from deployments.remote.services import jobs
+from deployments.remote.services.grants import ensemble_grant
+from deployments.remote.services.jobs import job_end, job_of
+from deployments.remote.services.leases import lease_at
+from deployments.remote.services.provider_messages import bids_arrived, job_reported
+from deployments.remote.services.received_requests import SEND_BIDS, request_answer
+from deployments.remote.services.reports import report_answered
+from deployments.selectors import allocation_of
+from node.actors.actor import local_actor
+from node.actors.registry import Call, behavior
+from node.logger.rules.spans import label
+from node.peers.services.connections import bandwidth_to, rtt_to
+from node.wake import NETWORK, wake
+
+STATE = "/dms/ensemble/{id}/state"
+REPORT = "/dms/ensemble/{id}/report"
+
+
+@behavior(
+    "/dms/deployment/request",
+    request=messages.BidRequestMessage,
+    response=messages.BidsMessage,
+    topic="/nunet/deployment",
+)
+def deployment_request(call: Call, request: messages.BidRequestMessage) -> messages.BidsMessage:
+    """Ask this site's nodes for bids: each answers with a signed bid, or a signed refusal with every reason.
+
+    A request by gossip asks only the sites drawn for its wave. After the first wave, sites that cannot bid do not
+    answer. The bids then come in a message of their own.
+    """
+    label(deployment=request.id)
+    document = request.wire()
+    plan, sample = document.pop("Plan", False), document.pop("Sample", None)
+    wave = _wave(sample) if sample else None
+    if wave and not wave.asks(request_key(request.id, request.nonce), local_actor().did):
+        return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=[])
+    bids = request_answer(call.invoker, document, call.now, binding=not plan)
+    # Refusals are useful from the first, small wave, but not from thousands of sites.
+    first = wave is None or wave.number == 0
+    if call.no_reply and not plan and (first or any("V1" in one for one in bids)):
+        wake(SEND_BIDS, call.invoker.did, request.id, request.nonce, queue=NETWORK)
+    return messages.BidsMessage(ensemble_id=request.id, nonce=request.nonce, bids=bids)
+
+
+def _wave(sample: dict[str, Any]) -> Wave:
+    try:
+        return Wave.parse(sample)
+    except ValueError as fault:
+        raise Refusal("invalid_request", f"Sample: {fault}", status=400) from None
+
+
+@behavior("/dms/deployment/bid", request=messages.BidsMessage, response=messages.Taken)
+def deployment_bid(call: Call, request: messages.BidsMessage) -> messages.Taken:
+    """Send bids for an ensemble that this site orchestrates; late or repeated ones have no effect."""
+    why = bids_arrived(call.invoker.did, request.ensemble_id, request.nonce, request.wire(), call.now)
+    return messages.Taken(ok=not why, error=why)
+
+
+@behavior("/dms/deployment/constraint/edge", request=messages.EdgeRequest, response=messages.EdgeResponse)
+def deployment_edge(call: Call, request: messages.EdgeRequest) -> messages.EdgeResponse:
+    """Measure the round trip from this site to another one, and the bandwidth if the request limits it."""
+    try:
+        rtt_ms = round(rtt_to(request.did), 3)
+        bw_kbps = round(bandwidth_to(request.did, NUMBERS.edge_timeout_s / 2), 1) if request.bw else None
+    except Refusal as refusal:
+        return messages.EdgeResponse(ok=False, error=refusal.detail)
+    near = not request.rtt or rtt_ms <= request.rtt
+    wide = bw_kbps is None or bw_kbps >= request.bw
+    return messages.EdgeResponse(ok=near and wide, rtt_ms=rtt_ms, bw_kbps=bw_kbps)
+
+
+@behavior("/dms/deployment/part", request=messages.PartRequest, response=messages.JobState, changes=True)
+def deployment_part(call: Call, request: messages.PartRequest) -> messages.JobState:
+    """Make this site's job of a deployment what its orchestrator wants; the answer has its state, and reports follow.
+
+    New instances are committed, all or none. A message with a generation that the job has reached changes nothing.
+    """
+    deployment = provider.part_accept(call.invoker, request, call.now)
+    ensemble_grant(call.invoker.did, request.ensemble_id)
+    return _state(deployment)
+
+
+@behavior(
+    "/dms/deployment/commit", request=messages.CommitRequest, response=messages.CommitResponse, changes=True
+)
+def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.CommitResponse:
+    """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
+    deployment = provider.job_commit(call.invoker, request, call.now)
+    ensemble_grant(call.invoker.did, request.ensemble_id)
+    return messages.CommitResponse(**jobs.committed(deployment))
+
+
+@behavior(
+    "/dms/deployment/allocate", request=messages.AllocateRequest, response=messages.JobState, changes=True
+)
+def deployment_allocate(call: Call, request: messages.AllocateRequest) -> messages.JobState:
+    """Start a job that was committed whole; the answer has its state, and reports follow."""
+    return _state(provider.job_allocate(call.invoker, request, call.now))
+
+
+@behavior("/dms/deployment/revert", request=messages.OfEpoch, response=messages.JobState, changes=True)
+def deployment_revert(call: Call, request: messages.OfEpoch) -> messages.JobState:
+    """End a committed or running job: stop its allocations and free their resources."""
+    with transaction.atomic():
+        deployment, _ = jobs.job_of(call.invoker, request.ensemble_id, request.epoch, lock=True)
+        job_end(deployment, f"ended by {call.invoker}")
+    return _state(deployment)
+
+
+@behavior(STATE, request=messages.StateRequest, response=messages.JobState)
+def ensemble_state(call: Call, request: messages.StateRequest) -> messages.JobState:
+    """Return the state of an ensemble's job on this site; the request also confirms that the job is still wanted."""
+    deployment, job = jobs.job_of(call.invoker, call.ensemble_id, request.epoch)
+    jobs.job_confirmed(job, call.now, request.lease_s)
+    ensemble_grant(call.invoker.did, call.ensemble_id)
+    return _state(deployment)
+
+
+@behavior(REPORT, request=messages.JobState, response=messages.Wanted)
+def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
+    """Report the state of a job to its orchestrator; the answer says whether the job is still wanted."""
+    if request.ensemble_id != call.ensemble_id:
+        raise Refusal("invalid_request", "EnsembleID is not the ensemble of the path", status=400)
+    why = job_reported(call.invoker.did, request, call.now)
+    lease_s = None if why else lease_at(call.invoker.did, request.ensemble_id, request.epoch)
+    return messages.Wanted(wanted=not why, why=why, lease_s=lease_s)
+
+
+def _state(deployment: Deployment) -> messages.JobState:
+    return messages.JobState(**report_answered(deployment.pk, timezone.now()))
+
+
+BASE = "/dms/ensemble/{id}/allocation/"
+
+
+@behavior(f"{BASE}logs", request=messages.LogPartRequest, response=messages.LogPart)
+def allocation_logs(call: Call, request: messages.LogPartRequest) -> messages.LogPart:
+    """Return the part of an allocation's log after a cursor; with `Follow`, wait a moment for new lines."""
+    return log_part(_found(call, request), request)
+
+
+@behavior(f"{BASE}stats", request=messages.UsageRequest, response=messages.Usage)
+def allocation_usage(call: Call, request: messages.UsageRequest) -> messages.Usage:
+    """Return the newest resource sample of each running allocation of the ensemble."""
+    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
+    rows = deployment.allocations.all()
+    if request.alloc_name:
+        rows = rows.filter(pk=allocation_of(deployment, request.alloc_name).pk)
+    return usage_of(rows, call.now)
+
+
+@behavior(f"{BASE}restart", request=messages.OfAllocation, response=messages.Done, changes=True)
+def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages.Done:
+    """Restart an allocation for its orchestrator, with the same resources and ports."""
+    allocation_restart_ask(_found(call, request), actor=call.invoker.did, name=str(call.invoker))
+    return messages.Done(ok=True)
+
+
+@behavior(f"{BASE}start", request=messages.OfAllocation, response=messages.Done, changes=True)
+def allocation_begun(call: Call, request: messages.OfAllocation) -> messages.Done:
+    """Start an allocation that has ended or that pauses before a restart; others are left alone."""
+    found = _found(call, request)
+    ask = allocation_start_ask if found.restart_at is None else allocation_restart_ask
+    ask(found, actor=call.invoker.did, name=str(call.invoker))
+    return messages.Done(ok=True)
+
+
+@behavior(f"{BASE}health", request=messages.OfAllocation, response=messages.Health)
+def allocation_health(call: Call, request: messages.OfAllocation) -> messages.Health:
+    """Return whether an allocation runs and passes its health check; without a check, running is enough."""
+    return health_of(_found(call, request))
+
+
+@behavior(f"{BASE}health/register", request=messages.HealthRegisterRequest, response=messages.Done)
+def allocation_health_registered(call: Call, request: messages.HealthRegisterRequest) -> messages.Done:
+    """Accept the health check that the ensemble defines, which runs anyway; refuse any other."""
+    return check_known(_found(call, request), request.healthcheck)
+
+
+@behavior(f"{BASE}shutdown", request=messages.OfAllocation, response=messages.Done, changes=True)
+def allocation_shut_down(call: Call, request: messages.OfAllocation) -> messages.Done:
+    """Stop an allocation permanently for its orchestrator."""
+    allocation_stop_ask(_found(call, request), actor=call.invoker.did, name=str(call.invoker))
+    return messages.Done(ok=True)
+
+
+@behavior(f"{BASE}exec", request=messages.RemoteExecRequest, response=ExecResponse, changes=True)
+def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecResponse:
+    """Run a command inside an allocation for its orchestrator.
+
+    The answer is a ticket for a WebSocket of this site, which carries the input and output.
+    """
+    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
+    return exec_ticket(call, allocation_of(deployment, request.alloc_name), request.run(), "/ws/site/exec/")
+
+
+@behavior(f"{BASE}open", request=messages.RemoteOpenRequest, response=OpenResponse, changes=True)
+def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResponse:
+    """Connect to a TCP port of an allocation for its orchestrator.
+
+    The answer is a ticket for WebSockets of this site, which carry the bytes.
+    """
+    return open_ticket(call, _found(call, request), request.port, "/ws/site/port/")
+
+
+def _found(call: Call, request: messages.OfAllocation) -> Allocation:
+    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
+    return allocation_of(deployment, request.alloc_name)

@@ -1,1 +1,0 @@
-"""Rules of logs: queries, text, cursors and frames."""

@@ -1,0 +1,55 @@
+"""The rows of this room, a module for each topic. All other code imports them from here."""
+
+from deployments.models.allocation import (
+    RESTARTING,
+    STOPPING,
+    Allocation,
+    AllocationAttempt,
+    AllocationSample,
+    AllocationTombstone,
+)
+from deployments.models.bids import Bid, BidRequest
+from deployments.models.deployment import DOCUMENTS, EVENT_KINDS, UNLISTED, Deployment, DeploymentEvent
+from deployments.models.exec import ExecSession
+from deployments.models.open import Access, Visit, WebAddress
+from deployments.models.price import PriceLimit
+from deployments.models.queue import QueueGroup
+from deployments.models.quota import Quota
+from deployments.models.remote import Job, Part, Share
+from deployments.models.secret import AllocationSecrets, Secret
+from deployments.models.sharing import Sharing
+from deployments.models.usage import UsageHour
+from deployments.models.version import Version
+from deployments.models.vm import VmImage
+
+__all__ = [
+    "DOCUMENTS",
+    "EVENT_KINDS",
+    "RESTARTING",
+    "STOPPING",
+    "UNLISTED",
+    "Access",
+    "Allocation",
+    "AllocationAttempt",
+    "AllocationSample",
+    "AllocationSecrets",
+    "AllocationTombstone",
+    "Bid",
+    "BidRequest",
+    "Deployment",
+    "DeploymentEvent",
+    "ExecSession",
+    "Job",
+    "Part",
+    "PriceLimit",
+    "QueueGroup",
+    "Quota",
+    "Secret",
+    "Share",
+    "Sharing",
+    "UsageHour",
+    "Version",
+    "Visit",
+    "VmImage",
+    "WebAddress",
+]

@@ -1,0 +1,314 @@
+"""Allocations, their attempts, their resource samples, and the tombstones of deleted ones."""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import F, Q
+from django.utils import timezone
+
+from capabilities.audit.recorder import Recorded
+from capabilities.models import Identity
+from deployments.rules.failures import explain
+from deployments.rules.states import UNWANTED, Desired
+from node.models import Node
+from node.volume.people import keeper
+from node.workers.claims import Leased
+
+# The attempt that runs has to end: for good, or for the next one.
+STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
+# It is on its way from one attempt to the next.
+RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
+
+
+class Allocation(Recorded, Leased):
+    """An instance: one allocation of a version on one node. Its row is never reused or deleted to move it.
+
+    The fields `desired...` are its wish. `status` and what follows it are the facts that its node reports. If an
+    attempt is followed by another one, the transaction that records its end sets the status back to pending.
+    """
+
+    not_recorded = (
+        "spec",
+        "detail",
+        "progress",
+        "health_detail",
+        "health_failures",
+        "health_checked_at",
+        "notes",
+        "lease_until",
+        "lease_token",
+        "version",
+        "generation",
+    )
+
+    class Status(models.TextChoices):
+        """The status of an allocation, with the names that the original uses."""
+
+        PENDING = "pending"
+        RUNNING = "running"
+        STOPPED = "stopped"
+        FAILED = "failed"
+        COMPLETED = "completed"
+        TERMINATED = "terminated"
+        STANDBY = "standby"
+
+    id = models.CharField(
+        primary_key=True,
+        max_length=255,
+        help_text="<deployment>_<node>.<allocation>; that of a later instance ends with ~<round>.",
+    )
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="instances",
+        related_query_name="allocations",
+    )
+    # A version goes only with its deployment.
+    version = models.ForeignKey("deployments.Version", on_delete=models.DO_NOTHING, related_name="+")
+    round = models.PositiveIntegerField(
+        default=0, help_text="The bidding round that placed it. With its name, that names it on every site."
+    )
+    replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
+    current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
+    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
+    node = models.ForeignKey(
+        Node, on_delete=models.PROTECT, related_name="allocations", help_text="Provider."
+    )
+    ensemble_node = models.CharField(max_length=255)
+    name = models.CharField(max_length=255)
+    type = models.CharField(max_length=8, help_text="task or service")
+    executor = models.CharField(max_length=16)
+    spec = models.JSONField(
+        help_text="The allocation as parsed: execution, resources, volumes, keys, scripts."
+    )
+    level = models.PositiveIntegerField(default=0, help_text="Depth in depends_on; lower levels start first.")
+    awaited_to_end = models.BooleanField(
+        default=False, help_text="Allocations that depend on it start when it has completed."
+    )
+    dns_name = models.CharField(max_length=255)
+    ports = models.JSONField(default=list, blank=True, help_text="[{public, private, protocol}]")
+    host = models.CharField(max_length=255, blank=True, help_text="Where another site has its public ports.")
+    priv_addr = models.CharField(max_length=64, blank=True)
+    exposed = models.CharField(
+        max_length=200,
+        blank=True,
+        help_text="TCP ports inside that the image or the ensemble names, separated by spaces.",
+    )
+    held_bytes = models.BigIntegerField(
+        default=0,
+        help_text="The size of the ended execution, while it stays for results that were not stored.",
+    )
+    desired = models.CharField(
+        max_length=7, default=Desired.RUN.value, choices=[(one.value, one.value) for one in Desired]
+    )
+    desired_attempt = models.PositiveIntegerField(
+        default=0, help_text="Above `attempt`: it is to start again."
+    )
+    desired_why = models.CharField(
+        max_length=120, blank=True, help_text="Why it is to stop or to start again."
+    )
+    leased = models.BooleanField(
+        default=False, help_text="Its site ends it without word of the orchestrator."
+    )
+    generation = models.BigIntegerField(default=0, help_text="That of its part when its wish last changed.")
+    status = models.CharField(max_length=10, choices=Status.choices, default=Status.PENDING)
+    prepared_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="Since then it has its image, files and secrets."
+    )
+    reason = models.CharField(max_length=40, blank=True, help_text="Named cause: exit_code, oom_killed, ...")
+    detail = models.TextField(blank=True, help_text="The sentence behind the reason.")
+    progress = models.CharField(max_length=120, blank=True, help_text="image 62 %")
+    exit_code = models.IntegerField(null=True, blank=True)
+    health = models.CharField(
+        max_length=9, blank=True, help_text="starting, healthy or unhealthy; empty without a check."
+    )
+    health_detail = models.TextField(blank=True, help_text="The last answer: GET /health -> 503 after 12 ms")
+    health_failures = models.PositiveIntegerField(default=0, help_text="Bad answers in a row that count.")
+    health_checked_at = models.DateTimeField(null=True, blank=True, editable=False)
+    notes = models.TextField(
+        blank=True,
+        help_text="The settings that the node could not apply, such as a limit; one sentence a line.",
+    )
+    attempt = models.PositiveIntegerField(default=0)
+    up_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Up since then: healthy, or without a check has run for some moments; empty: not yet.",
+    )
+    early_ends = models.PositiveIntegerField(
+        default=0,
+        editable=False,
+        help_text="How often in a row it has ended before it was up, or soon after.",
+    )
+    execution_id = models.CharField(
+        max_length=80, blank=True, help_text="The executor's name of the attempt; empty before the first."
+    )
+    restart_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="Its next attempt is not started before."
+    )
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    started_at = models.DateTimeField(null=True, blank=True)
+    ended_at = models.DateTimeField(null=True, blank=True)
+
+    class Meta:
+        ordering = ["deployment_id", "level", "id"]
+        constraints = [
+            models.UniqueConstraint(
+                fields=["deployment", "ensemble_node", "name"],
+                condition=Q(current=True),
+                name="one_current_instance",
+            )
+        ]
+        indexes = [
+            models.Index(fields=["node", "status"], name="allocation_on_node"),
+            # These serve the lists of one person, of everybody, and of one status.
+            models.Index(
+                fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor"],
+                name="allocation_listed",
+            ),
+            models.Index(
+                fields=["-created_at", "id", "deployment", "status", "type", "executor"],
+                name="allocation_newest",
+            ),
+            models.Index(
+                fields=["status", "-created_at", "id", "deployment", "owner"], name="allocation_in_status"
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.ensemble_node}.{self.name}"
+
+    @property
+    def public_id(self) -> str:
+        """The id of its allocation, which stays when that moves."""
+        return self.id.partition("~")[0]
+
+    @property
+    def stopping(self) -> bool:
+        """Whether its attempt has to end; see `STOPPING`."""
+        return self.desired in UNWANTED or self.desired_attempt > self.attempt
+
+    @property
+    def restarting(self) -> bool:
+        """Whether it is on its way to the next attempt; see `RESTARTING`."""
+        return self.desired == Desired.RUN and (
+            self.desired_attempt > self.attempt or self.restart_at is not None
+        )
+
+    @property
+    def restart_why(self) -> str:
+        """Why it is being restarted; empty if it is not."""
+        return self.desired_why if self.restarting else ""
+
+    @property
+    def keeper(self) -> str:
+        """For whom the node keeps its files and images: its owner, or one person of the site that owns it."""
+        return keeper(self.owner.did, self.deployment.person)
+
+    @property
+    def why(self) -> str:
+        """The cause of its end in words."""
+        return explain(self.reason, self.detail)
+
+    @property
+    def standing(self) -> str:
+        """The status as people see it: `node lost` replaces `running` while the node is lost."""
+        return "node lost" if self.status == self.Status.RUNNING and self.node.lost_at else self.status
+
+
+class AllocationAttempt(models.Model):
+    """One start of an allocation, from the request to its end. An allocation has at most one open attempt."""
+
+    allocation = models.ForeignKey(Allocation, on_delete=models.CASCADE, related_name="attempts")
+    number = models.PositiveIntegerField()
+    execution_id = models.CharField(max_length=80, unique=True, help_text="The executor's name of it.")
+    why = models.CharField(max_length=120, blank=True, help_text="Why it was started; empty for the first.")
+    scope = models.PositiveSmallIntegerField(
+        null=True, blank=True, help_text="Which group's restarts it counts to: 0 its own; empty: to nobody's."
+    )
+    asked_at = models.DateTimeField(default=timezone.now)
+    started_at = models.DateTimeField(null=True, blank=True)
+    ended_at = models.DateTimeField(null=True, blank=True)
+    cause = models.CharField(max_length=40, blank=True, help_text="Named cause of its end.")
+    detail = models.TextField(blank=True)
+    exit_code = models.IntegerField(null=True, blank=True)
+
+    class Meta:
+        ordering = ["allocation_id", "number"]
+        constraints = [
+            models.UniqueConstraint(fields=["allocation", "number"], name="attempt_number_once"),
+            models.UniqueConstraint(
+                fields=["allocation"], condition=models.Q(ended_at=None), name="one_open_attempt"
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return f"attempt {self.number} of {self.allocation_id}"
+
+
+class AllocationSample(models.Model):
+    """The resource use of one allocation at one moment. Null means that a figure is not known.
+
+    Counters run from the start of the attempt. The difference between two samples of an attempt is therefore exact,
+    even if samples between them have been deleted.
+    """
+
+    allocation = models.ForeignKey(
+        Allocation, on_delete=models.CASCADE, related_name="samples", db_index=False
+    )
+    at = models.DateTimeField(default=timezone.now)
+    attempt = models.PositiveIntegerField(default=0)
+    kept = models.BooleanField(
+        default=False, help_text="Stays when the samples beside it are dropped: one in some minutes."
+    )
+    cpu_ns = models.BigIntegerField(null=True, help_text="CPU time used so far.")
+    cpu_percent = models.FloatField(null=True, help_text="The percent of one core, since the sample before.")
+    ram_used_bytes = models.BigIntegerField(default=0)
+    ram_limit_bytes = models.BigIntegerField(null=True)
+    rx_bytes = models.BigIntegerField(null=True, help_text="Received so far.")
+    tx_bytes = models.BigIntegerField(null=True, help_text="Sent so far.")
+    read_bytes = models.BigIntegerField(null=True, help_text="Read from disks so far.")
+    written_bytes = models.BigIntegerField(null=True, help_text="Written to disks so far.")
+    disk_used_bytes = models.BigIntegerField(null=True, help_text="On its own disk and its volumes.")
+    pids = models.PositiveIntegerField(default=0)
+    gpus = models.JSONField(default=list, blank=True, help_text="Each GPU it holds, with its use.")
+
+    class Meta:
+        indexes = [
+            # Charts read the samples of one allocation in order.
+            models.Index(fields=["allocation", "at"], name="allocation_samples"),
+            # The retention looks for old samples that are not kept.
+            models.Index(fields=["kept", "at"], name="allocation_samples_old"),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.allocation_id} at {self.at}"
+
+
+class AllocationTombstone(models.Model):
+    """The permanent record of a started allocation whose deployment is deleted. It is never changed or deleted."""
+
+    allocation_id = models.CharField(primary_key=True, max_length=255)
+    deployment_id = models.CharField(max_length=64, db_index=True)
+    deployment_name = models.CharField(max_length=200)
+    name = models.CharField(max_length=511, help_text="node.allocation, as in the ensemble.")
+    owner_did = models.CharField(max_length=160, db_index=True)
+    node_name = models.CharField(max_length=64, help_text="The machine it ran on.")
+    executor = models.CharField(max_length=16)
+    image = models.TextField(blank=True)
+    status = models.CharField(max_length=10)
+    reason = models.CharField(max_length=40, blank=True)
+    exit_code = models.IntegerField(null=True)
+    attempts = models.PositiveIntegerField(default=0)
+    created_at = models.DateTimeField()
+    started_at = models.DateTimeField(null=True)
+    ended_at = models.DateTimeField(null=True)
+    deleted_at = models.DateTimeField(default=timezone.now)
+    deleted_by = models.CharField(max_length=160, blank=True, help_text="DID.")
+
+    class Meta:
+        ordering = ["-deleted_at", "allocation_id"]
+
+    def __str__(self) -> str:
+        return f"{self.name} of {self.deployment_name}"

@@ -1,0 +1,277 @@
+"""The models of deployments and their timelines."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.db import models
+from django.utils import timezone
+
+from capabilities.audit.recorder import Recorded
+from capabilities.models import Identity
+from deployments.models.allocation import (
+    Allocation,
+)
+from deployments.models.version import Version
+from deployments.rules.outcomes import COMPLETED, OUTCOMES
+from deployments.rules.sharing import Level
+from deployments.rules.states import Desired
+from node.logger.rules.spans import carried
+from node.logger.rules.traceparent import TRACEPARENT_LENGTH
+from node.models import Node
+from node.volume.people import KEY_LENGTH
+
+# Long columns that no list of deployments shows; the queries of lists leave them out.
+UNLISTED = ("reasons",)
+# The same for lists of what belongs to deployments.
+DOCUMENTS = (*UNLISTED, "demand")
+# The kinds of timeline lines.
+EVENT_KINDS = (
+    "status",
+    "notice",
+    "bid",
+    "commit",
+    "queue",
+    "allocation",
+    "progress",
+    "health",
+    "recovery",
+    "exec",
+    "shutdown",
+    "start",
+)
+
+
+class Deployment(Recorded):
+    """What lasts of an ensemble that somebody submitted: its id, name, owner and timeline.
+
+    It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
+    """
+
+    not_recorded = ("trace", "version", "demand", "reasons", "updated_at", "unreconciled")
+
+    class Status(models.TextChoices):
+        """The status names of the original."""
+
+        PREPARING = "Preparing"
+        COMMITTING = "Committing"
+        PROVISIONING = "Provisioning"
+        RUNNING = "Running"
+        UPDATING = "Updating"
+        SHUTTING_DOWN = "ShuttingDown"
+        COMPLETED = "Completed"
+        FAILED = "Failed"
+
+    id = models.CharField(primary_key=True, max_length=64, help_text="Hex SHA-256 of peer id and a UUID.")
+    owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="deployments")
+    team = models.ForeignKey(
+        "capabilities.Team",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="deployments",
+        help_text="Whose members see it, and act on it as their role there says.",
+    )
+    team_level = models.CharField(
+        max_length=6,
+        default=Level.MANAGE,
+        choices=[(level.value, level.words) for level in Level],
+        help_text="The most that members of the team may do.",
+    )
+    with_people = models.BooleanField(
+        default=False, editable=False, help_text="There are people with whom it is shared."
+    )
+    orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="orchestrated")
+    site = models.CharField(
+        max_length=160,
+        blank=True,
+        editable=False,
+        help_text="DID of the site that orchestrates it, of which this site has a part as a job; empty: this one.",
+    )
+    person = models.CharField(
+        max_length=KEY_LENGTH,
+        blank=True,
+        editable=False,
+        help_text="For a job, the key of the person at that site; empty if the site runs a release that tells none.",
+    )
+    name = models.CharField(
+        max_length=200, help_text="The name that people see; from metadata.name or the allocations."
+    )
+    status = models.CharField(max_length=12, choices=Status.choices, default=Status.PREPARING)
+    outcome = models.CharField(
+        max_length=11,
+        blank=True,
+        choices=[(name, name) for name in OUTCOMES],
+        help_text="How it has ended; empty while it has not. `unconfirmed`: who runs a part could not be told yet.",
+    )
+    reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
+    only_tasks = models.BooleanField(default=False)
+    version = models.ForeignKey(
+        Version,
+        on_delete=models.DO_NOTHING,  # a version goes only with its deployment
+        related_name="+",
+        editable=False,
+        help_text="The version that is wanted.",
+    )
+    desired = models.CharField(
+        max_length=4,
+        default=Desired.RUN.value,
+        choices=[(one.value, one.value) for one in (Desired.RUN, Desired.STOP)],
+    )
+    failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
+    unreconciled = models.BooleanField(
+        default=False, editable=False, help_text="Another site has reported what the engine has not seen yet."
+    )
+    delete_wanted = models.BooleanField(
+        default=False,
+        help_text="It is deleted: nobody sees it any more, and a worker takes its rows and files away.",
+    )
+    attempt = models.PositiveIntegerField(default=0, help_text="Rounds of bid and commit so far.")
+    predecessors = models.JSONField(
+        default=list,
+        blank=True,
+        editable=False,
+        help_text="Ids of the deployments that it replaces. What they hold counts as its room, until they have ended.",
+    )
+    deadline_at = models.DateTimeField(help_text="Running must be reached by then.")
+    queue_wanted = models.BooleanField(default=False, help_text="Waits when it does not fit now.")
+    queue_until = models.DateTimeField(null=True, blank=True, help_text="It waits no longer than that.")
+    queued_at = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="Waits in the queue since then."
+    )
+    # The span in which the row was created (`deployments/tracing.py`); empty while traces are off.
+    trace = models.CharField(max_length=TRACEPARENT_LENGTH, default=carried, blank=True, editable=False)
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    updated_at = models.DateTimeField(default=timezone.now, editable=False)
+    running_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="When everything had been started for the first time.",
+    )
+    completed_at = models.DateTimeField(null=True, blank=True, editable=False)
+    # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
+    reasons = models.JSONField(default=list, blank=True, help_text="Each failed check with its numbers.")
+    demand = models.JSONField(
+        default=dict, blank=True, editable=False, help_text="Its needs: parts, static and dynamic ports."
+    )
+    metadata = models.JSONField(default=dict, blank=True)
+
+    class Meta:
+        ordering = ["-created_at"]
+        indexes = [
+            # For every list: it filters, counts and sorts in the index alone, as the rows are long.
+            models.Index(
+                fields=[
+                    "owner",
+                    "-created_at",
+                    "-id",
+                    "delete_wanted",
+                    "status",
+                    "outcome",
+                    "queued_at",
+                    "name",
+                    "updated_at",
+                    "only_tasks",
+                ],
+                name="deployment_listed",
+            ),
+            # The same for lists of all owners' deployments.
+            models.Index(
+                fields=[
+                    "-created_at",
+                    "-id",
+                    "delete_wanted",
+                    "status",
+                    "outcome",
+                    "queued_at",
+                    "owner",
+                    "name",
+                ],
+                name="deployment_newest",
+            ),
+            # For lists in the order of the last change.
+            models.Index(fields=["updated_at", "id", "owner", "delete_wanted"], name="deployment_changed"),
+            # The few deployments that are being deleted, which every list leaves out.
+            models.Index(
+                fields=["id", "delete_wanted"],
+                condition=models.Q(delete_wanted=True),
+                name="deployment_deleted",
+            ),
+            # For lists of one status, and for the sweep over unfinished deployments.
+            models.Index(
+                fields=[
+                    "status",
+                    "-created_at",
+                    "-id",
+                    "owner",
+                    "delete_wanted",
+                    "outcome",
+                    "queued_at",
+                    "name",
+                    "updated_at",
+                    "only_tasks",
+                ],
+                name="deployment_in_status",
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.id[:8]}"
+
+    @property
+    def shown(self) -> str:
+        """The word that people see: the status, or the outcome where Completed would hide it."""
+        completed = self.status == self.Status.COMPLETED and self.outcome not in ("", COMPLETED)
+        return self.outcome if completed else self.status
+
+    @property
+    def source(self) -> str:
+        """The YAML of the wanted version, as it was submitted."""
+        return self.version.source
+
+    @property
+    def ensemble(self) -> dict[str, Any]:
+        """The document of the wanted version (V1)."""
+        document: dict[str, Any] = self.version.ensemble
+        return document
+
+    @property
+    def allocations(self) -> models.QuerySet[Allocation]:
+        """The current instance of each allocation. `instances` has the replaced ones, too."""
+        return self.instances.filter(current=True)
+
+    @property
+    def stopping(self) -> bool:
+        """Whether its end is wanted, or was."""
+        return self.desired == Desired.STOP
+
+    @property
+    def launched(self) -> bool:
+        """Whether everything has started and has a place. It is then Running, or Provisioning while it is not up."""
+        return self.running_at is not None and self.status in (self.Status.PROVISIONING, self.Status.RUNNING)
+
+
+class DeploymentEvent(models.Model):
+    """One line of a deployment's timeline; every change of status adds one."""
+
+    deployment = models.ForeignKey(Deployment, on_delete=models.CASCADE, related_name="events")
+    allocation = models.ForeignKey(
+        Allocation, null=True, blank=True, on_delete=models.CASCADE, related_name="events"
+    )
+    at = models.DateTimeField(default=timezone.now)
+    actor = models.CharField(max_length=160, blank=True, help_text="DID, empty for the node itself.")
+    kind = models.CharField(max_length=40, help_text="status, bid, commit, allocation, progress, shutdown")
+    text = models.TextField()
+    data = models.JSONField(default=dict, blank=True)
+
+    class Meta:
+        ordering = ["at", "id"]
+        indexes = [
+            models.Index(fields=["deployment", "at"], name="deployment_timeline"),
+            # For the newest lines of all deployments.
+            models.Index(fields=["at", "id"], name="deployment_events_newest"),
+        ]
+
+    def __str__(self) -> str:
+        return self.text

@@ -1,0 +1,65 @@
+"""Secrets, and the sealed record of those that an allocation has had."""
+
+from __future__ import annotations
+
+from django.db import models
+from django.utils import timezone
+
+from capabilities.audit.recorder import Recorded
+from capabilities.models import Identity, Team
+from deployments.models.allocation import Allocation
+
+
+class Secret(Recorded):
+    """A named value of a person or of a team. Nothing returns the value except the start of a container."""
+
+    name = models.CharField(max_length=100)
+    owner = models.ForeignKey(
+        Identity,
+        null=True,
+        blank=True,
+        on_delete=models.CASCADE,
+        related_name="secrets",
+        help_text="Empty: it belongs to a team.",
+    )
+    team = models.ForeignKey(Team, null=True, blank=True, on_delete=models.CASCADE, related_name="secrets")
+    sealed = models.BinaryField(help_text="Value and seed of its stand-ins, encrypted under the site's key.")
+    changed_by = models.ForeignKey(
+        Identity, null=True, blank=True, editable=False, on_delete=models.SET_NULL, related_name="+"
+    )
+    changed_at = models.DateTimeField(default=timezone.now, editable=False)
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+
+    class Meta:
+        ordering = ["name", "pk"]
+        constraints = [
+            models.UniqueConstraint(fields=["owner", "name"], name="secret_once_per_person"),
+            models.UniqueConstraint(fields=["team", "name"], name="secret_once_per_team"),
+            models.CheckConstraint(
+                condition=models.Q(owner=None, team__isnull=False) | models.Q(owner__isnull=False, team=None),
+                name="secret_of_one",
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return self.name
+
+    @property
+    def full_name(self) -> str:
+        """The name under which every user of the secret finds it: that of a team's secret begins with the team."""
+        return f"{self.team}/{self.name}" if self.team else self.name
+
+
+class AllocationSecrets(models.Model):
+    """The secrets that an allocation has had in any attempt, sealed for the node that reads its log and hides them."""
+
+    allocation = models.OneToOneField(
+        Allocation, primary_key=True, on_delete=models.CASCADE, related_name="had_secrets"
+    )
+    sealed = models.BinaryField()
+
+    class Meta:
+        verbose_name_plural = "allocation secrets"
+
+    def __str__(self) -> str:
+        return f"secrets of {self.allocation_id}"

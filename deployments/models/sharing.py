@@ -1,0 +1,28 @@
+"""The table of the people with whom deployments are shared."""
+
+from __future__ import annotations
+
+from django.db import models
+
+from capabilities.audit.recorder import Recorded
+from deployments.rules.sharing import Level
+
+
+class Sharing(Recorded):
+    """The right of a person in a deployment of somebody else. The team is a column of the deployment."""
+
+    deployment = models.ForeignKey(
+        "deployments.Deployment", on_delete=models.CASCADE, related_name="sharings"
+    )
+    identity = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="sharings")
+    level = models.CharField(
+        max_length=6, choices=[(level.value, level.words) for level in Level], default=Level.SEE
+    )
+
+    class Meta:
+        constraints = [
+            models.UniqueConstraint(fields=["deployment", "identity"], name="shared_once_with_a_person")
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.identity} may {self.level} {self.deployment_id[:8]}"

@@ -1,0 +1,1 @@
+"""What a deployment would get, before anything is stored."""

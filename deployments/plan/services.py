@@ -1,0 +1,308 @@
+"""The bids for an ensemble that is not submitted: its placement now, and every reason against it. Stores nothing.
+
+`engine.preview` says what the engine would do with them.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import Any
+
+from django.db import connections
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import Requested
+from deployments.bids.rules.signed import Answer, answer_read
+from deployments.bids.services import bidding
+from deployments.bids.services.alternatives import alternatives
+from deployments.bids.services.bid_terms import Bidder, hosts_of
+from deployments.bids.services.bidding import offers
+from deployments.bids.services.predecessors import predecessors_at
+from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
+from deployments.ensemble.model import Ensemble
+from deployments.ensemble.problems import Problem
+from deployments.matching import Offer, Why, explain
+from deployments.models import Deployment
+from deployments.placement.services.choice import (
+    Priced,
+    cheapest_first,
+    comparison,
+    explain_conflict,
+    light_limits,
+    matched,
+    price_offered,
+    problem_of,
+    weights_for,
+    with_names,
+)
+from deployments.placement.services.edges import links_between
+from deployments.queue.services import queue
+from deployments.quota.services import quota_reasons
+from deployments.rules.machines import apart_warnings, one_machine_reasons
+from deployments.rules.reasons import Line, complete, line
+from deployments.services.succession import namesakes
+from deployments.submit import Given, bound_runtime, name_of, read_given
+from deployments.volume.places import request_of
+from deployments.volume.services import volumes_adopted
+from node.capability.rules.comparator import Compared
+from node.capability.rules.money import Money, Total
+from node.machine.rules.resources import sum_of
+from node.machine.services.capacity import Fitting
+from node.machine.services.ledger import Ahead, ledger
+from node.models import Node, Peer
+from node.peers.selectors.names import SiteNames
+from node.peers.services.remote_nodes import node_name, peer_keys
+from node.peers.services.sending import ask, of_peer
+
+# The ensemble id in bid requests for plans. No ensemble has it, so nothing can be committed with the answers.
+NOBODY = "plan0000"
+
+
+def previews(
+    requested: Requested,
+    usage: Mapping[str, Any] | None,
+    *,
+    owner: Identity,
+    ahead: Ahead,
+    own_site: bool = False,
+) -> tuple[list[Priced], list[Line]]:
+    """Return the bids of all nodes and sites for a plan, and the reasons of those that refuse.
+
+    With `own_site`, no other site is asked.
+    """
+    priced: list[Priced] = []
+    reasons: list[Line] = []
+    now = timezone.now()
+    nodes = own_nodes()
+    hosts = hosts_of(nodes, nodes[0]) if nodes else {}
+    for number, node in enumerate(nodes):
+        measured = usage if number == 0 else None
+        first = ahead if number == 0 else ahead.on(node)
+        fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
+        bidder = Bidder(node, NOBODY, 0, now, fitting.spare(), hosts[node.pk])
+        found = offers(node, requested, measured, owner=owner, fitting=fitting)
+        instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
+        for asked in requested.nodes:
+            refused = found[asked.name]
+            reasons += refused
+            if not refused or asked.name in instead.names:
+                priced.append(Priced(asked.name, node, bidder.terms(asked, refused, instead.gpu_nodes)))
+    if own_site:
+        return priced, reasons
+    listed, silent = sites_to_ask(requested)
+    peers = list(Peer.objects.filter(did__in=listed))
+    told = [predecessors_at(owner, requested.claimant.predecessors.ids, peer) for peer in peers]
+    if peers:
+        with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
+            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, told):
+                reasons += _taken(peer, answers, priced)
+                if why:
+                    silent[peer.did] = why
+    return priced, reasons + silent_lines(silent)
+
+
+def _asked(
+    requested: Requested, peer: Peer, predecessors: Mapping[str, Any]
+) -> tuple[Peer, list[Answer], str]:
+    document = requested.document(NOBODY, 0) | {"Plan": True, **predecessors}
+    keys = peer_keys(peer)
+    items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
+    try:
+        answer = ask(
+            of_peer(peer), REQUEST, document | {"Request": items}, timeout_s=NUMBERS.bid_window_s, rounds=2
+        ).payload
+        listed = answer.get("Bids") if isinstance(answer, dict) else None
+        return peer, [answer_read(item, ensemble_id=NOBODY, nonce=0, keys=keys) for item in listed or ()], ""
+    except Refusal as refusal:
+        return peer, [], refusal.detail
+    finally:
+        connections.close_all()
+
+
+def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line]:
+    reasons = []
+    for answer in answers:
+        node = Node.known.filter(peer_id=answer.peer).first() or Node(
+            site=peer.did,
+            peer_id=answer.peer,
+            name=node_name(peer, answer.peer),
+            location=dict(answer.location),
+        )
+        if not answer.reasons:
+            priced.append(Priced(answer.ensemble_node, node, answer.terms))
+        subject = {"subject": answer.ensemble_node}
+        told = answer.reasons or answer.terms.beside
+        reasons += [complete(subject | one | {"peer": node.name}) for one in told]
+    return reasons
+
+
+@dataclass(frozen=True, slots=True)
+class Trial:
+    """A bidding round for a deployment that has no row. `lines` say why the `missing` ensemble nodes got no node."""
+
+    deployment: Deployment
+    ensemble: Ensemble
+    providers: Mapping[str, Node]
+    missing: tuple[str, ...]
+    lines: list[Line]
+    forbidden: str  # why its submission would be refused
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The plan for an ensemble. `would_queue`: it does not fit now, but may fit later."""
+
+    trial: Trial
+    placeable: bool
+    would_queue: bool
+    ahead: int
+    placements: list[dict[str, Any]] = field(default_factory=list)
+    reasons: list[Line] = field(default_factory=list)
+    allocations: list[dict[str, Any]] = field(default_factory=list)
+    totals: dict[str, Any] = field(default_factory=dict)
+    price: Total = Total()
+    warnings: list[Problem] = field(default_factory=list)
+
+
+def plan(
+    *,
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | Given,
+    usage: Mapping[str, Any] | None = None,
+    own_site: bool = False,
+    name: str = "",
+    replace_same: bool = False,
+    queue_wanted: bool = False,
+) -> Plan:
+    """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
+
+    The plan uses the same code and the same ledger as bids, so a deployment with this `name` gets the same result.
+    `replace_same`: it would replace the owner's deployments of that name, whose room then counts as its own.
+    """
+    given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
+    config, _ = bound_runtime(owner, volumes_adopted(owner, given.parsed.required()))
+    called, demand = name_of(config, name), bidding.demand_of(config)
+    before = list(namesakes(owner, called).values_list("pk", flat=True)) if replace_same else []
+    deployment = Deployment(
+        id=NOBODY,
+        owner=owner,
+        orchestrator=node,
+        name=called,
+        predecessors=before,
+        demand=demand.document(),
+        queue_wanted=queue_wanted,
+    )
+    ahead = queue.ahead_of(node, demand, owner=owner, deployment=deployment)
+    requested = request_of(deployment, config)
+    priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
+    until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
+    links = links_between(config, cheapest_first(config, priced), NOBODY, until, light_limits(priced))
+    problem = problem_of(config, list(config.nodes), priced, links)
+    placement = matched(problem)
+    nodes = {str(item.node.pk): item.node for item in priced}
+    placement, disputes = explain_conflict(problem, placement, [item.terms.beside for item in priced])
+    placed = _Placed(config, nodes, problem.offers, explain(problem, placement), priced)
+    refused = quota_reasons(
+        owner, demand, succeeds=called, predecessors=before, running_time_s=config.max_runtime_s or None
+    )
+    missing, lines = placement.missing, disputes + lines
+    reasons = [line(item, peer=node.name) for item in refused]
+    if not placement.complete:
+        reasons += lines + one_machine_reasons(config, missing, lines)
+    providers = {name: nodes[key] for name, key in placement.providers.items()}
+    view = ledger(node, usage).view()
+    return Plan(
+        trial=Trial(deployment, config, providers, missing, lines, "; ".join(one.message for one in refused)),
+        placeable=placement.complete and not refused,
+        would_queue=not (placement.complete or refused)
+        and queue.can_wait(deployment, config, missing, lines),
+        ahead=ahead.total,
+        placements=[placed.document(name, key) for name, key in placement.providers.items()],
+        reasons=reasons,
+        allocations=[
+            _need(name, item, config) for name, spec in config.nodes.items() for item in spec.allocations
+        ],
+        totals={"needed": sum_of(demand.parts).view()} | view,
+        price=Total.of(placed.price(name, key) for name, key in placement.providers.items())
+        if placement.complete
+        else Total(),
+        warnings=apart_warnings(
+            (key, nodes[key].name, item)
+            for name, key in placement.providers.items()
+            for item in config.nodes[name].allocations
+        ),
+    )
+
+
+class _Placed:
+    """The plan of each ensemble node: where it would run, at what cost and why."""
+
+    def __init__(
+        self,
+        config: Ensemble,
+        nodes: Mapping[str, Node],
+        offers: Iterable[Offer],
+        whys: Iterable[Why],
+        priced: Sequence[Priced],
+    ) -> None:
+        self._priced, self._weights = priced, weights_for(config.weights)
+        self._config, self._nodes = config, nodes
+        self._prices = {(item.ensemble_node, str(item.node.pk)): price_offered(item) for item in priced}
+        self._offers = {(offer.ensemble_node, offer.provider): offer for offer in offers}
+        self._whys = {(why.offer.ensemble_node, why.offer.provider): why.reason.document() for why in whys}
+        self._named = {key: node.name for key, node in nodes.items()}
+        self._sites = SiteNames()
+
+    def price(self, name: str, key: str) -> Money | None:
+        """Return the price for an hour of the ensemble node `name` on the node with this key."""
+        return self._prices[name, key]
+
+    def document(self, name: str, key: str) -> dict[str, Any]:
+        """Return the placement of the ensemble node `name` on the node with this key."""
+        node, spec, offer = self._nodes[key], self._config.nodes[name], self._offers[name, key]
+        why = self._whys.get((name, key), {})
+        price = self._prices[name, key]
+        return {
+            "subject": name,
+            "peer": node.name,
+            "peer_id": node.peer_id,
+            "site": node.site,
+            "site_name": self._sites.name(node.site),
+            "cost": offer.cost,
+            "terms": dict(offer.terms),
+            "price": price.document() if price else {},
+            "compared": [one.document() for one in self._compared[name, key].lines],
+            "why": {part: with_names(str(text), self._named) for part, text in why.items()},
+            "allocations": list(spec.allocations),
+            "resources": bidding.needed_by_node(spec, self._config).view(),
+            "ports": {
+                "static": [port.public for port in spec.ports if port.public],
+                "dynamic": sum(1 for port in spec.ports if not port.public),
+            },
+        }
+
+    @functools.cached_property
+    def _compared(self) -> dict[tuple[str, str], Compared]:
+        needed = {
+            name: bidding.needed_by_node(spec, self._config) for name, spec in self._config.nodes.items()
+        }
+        found = comparison(self._priced, needed, self._weights)
+        return {
+            (item.ensemble_node, str(item.node.pk)): row
+            for item, row in zip(self._priced, found, strict=True)
+        }
+
+
+def _need(name: str, item: str, config: Ensemble) -> dict[str, Any]:
+    spec = config.allocations[item]
+    return {"subject": f"{name}.{item}", "executor": spec.executor, "type": spec.type} | {
+        "needed": bidding.needed(spec.resources).view()
+    }

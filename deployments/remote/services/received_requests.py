@@ -1,0 +1,85 @@
+"""Answers to bid requests of other sites. They are stored, because a bid binds this site."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from django.db import IntegrityError, transaction
+from django.db.models import TextField
+from django.db.models.functions import Cast, Length
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from deployments.bids.rules.request import Requested
+from deployments.bids.services.locks import bid_unlock, lock_s
+from deployments.bids.services.predecessors import claimant_for, verified_predecessors
+from deployments.bids.services.rounds import own_answers, own_nodes
+from deployments.models import Bid, BidRequest
+from deployments.queue.services.queue import ahead_of
+from deployments.rules.demand import Demand
+from node.pages.live import changed
+from node.selectors import host_node
+
+SEND_BIDS = "workers.tasks.sites.send_bids"
+# Browsers that show the received bid requests listen to this live group.
+RECEIVED = "site.requests"
+
+
+def request_answer(
+    invoker: Identity, document: Mapping[str, Any], now: datetime, *, binding: bool = True
+) -> list[dict[str, Any]]:
+    """Return the signed bids and refusals of this site's nodes. A repeated request gets the same answer.
+
+    Without `binding` the answer is for a plan: nothing is stored, and nothing can be committed.
+    """
+    requested = Requested.parse(document)
+    ensemble_id, nonce = str(document["ID"]), int(document["Nonce"])
+    row = BidRequest(site=invoker.did, ensemble_id=ensemble_id, round=nonce, request=dict(document))
+    predecessors = verified_predecessors(row, str(document.get("Person", "")))
+    requested = replace(requested, claimant=claimant_for(invoker.pk, ensemble_id, predecessors))
+    # Work of other sites comes after the deployments that wait here, like any that does not queue.
+    parts = tuple(part for node in requested.nodes for part in node.parts)
+    ahead = ahead_of(host_node(), Demand(parts, lasts_s=requested.lasts_s), owner=None)
+    if not binding:
+        return [bid.bid for bid in own_answers(row, requested, None, owner=invoker, now=now, ahead=ahead)]
+    known = answered(invoker.did, ensemble_id, nonce)
+    if known is not None:
+        return known
+    _make_room(invoker.did)
+    row.closed_at, row.decided = now, True
+    locks = any(lock_s(node) for node in own_nodes())
+    # Without locks, make the bids outside the transaction: there may be hundreds, and others wait to write.
+    bids = [] if locks else own_answers(row, requested, None, owner=invoker, now=now, ahead=ahead)
+    try:
+        with transaction.atomic():
+            bid_unlock(invoker, ensemble_id)
+            row.save()
+            if locks:
+                bids = own_answers(row, requested, None, owner=invoker, now=now, ahead=ahead)
+            Bid.objects.bulk_create(bids)
+            changed(RECEIVED)
+    except IntegrityError:
+        # The same request came twice at once, and the other one has been answered.
+        return answered(invoker.did, ensemble_id, nonce) or []
+    return [bid.bid for bid in bids]
+
+
+def _make_room(did: str) -> None:
+    """Delete the oldest requests of a site whose requests are too many or too large."""
+    rows = BidRequest.objects.filter(site=did, deployment=None).order_by("-pk")
+    size = Length(Cast("request", TextField()))
+    total = 0
+    for number, (pk, size_bytes) in enumerate(rows.annotate(size=size).values_list("pk", "size"), 2):
+        total += size_bytes
+        if number > NUMBERS.bid_requests_kept_of_site or total > NUMBERS.bid_requests_of_site_max_bytes:
+            rows.filter(pk__lte=pk).delete()
+            return
+
+
+def answered(did: str, ensemble_id: str, nonce: int) -> list[dict[str, Any]] | None:
+    """Return this site's answer to a request of the site `did`; None if it has not answered."""
+    row = BidRequest.objects.filter(site=did, ensemble_id=ensemble_id, round=nonce).first()
+    return None if row is None else list(row.bids.order_by("pk").values_list("bid", flat=True))

@@ -1,0 +1,24 @@
+"""Who uses an image or a volume, as far as a person may know."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(slots=True)
+class Users:
+    """The users of an image or a volume: those that a person may see, and the number of the others."""
+
+    allocations: list[str] = field(default_factory=list)
+    containers: list[str] = field(default_factory=list)
+    others: int = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.allocations or self.containers or self.others)
+
+    def named(self, most: int) -> str:
+        """Return the first users and the number of the others, for a sentence."""
+        names = [*self.allocations, *(f"the container {name}" for name in self.containers)][:most]
+        if self.others:
+            names.append(f"{self.others} other{'s' if self.others > 1 else ''}")
+        return ", ".join(names)

@@ -1,0 +1,69 @@
+"""The team with which a deployment is shared. Its owner is always a person."""
+
+from __future__ import annotations
+
+from django.db import transaction
+from django.db.models import QuerySet
+
+from capabilities.models import Identity, Team, TeamMembership
+from capabilities.people.services import team_get, team_lacks
+from capabilities.rules.refusal import Refusal
+from capabilities.services import is_root
+from capabilities.token.rules.chains import covered
+from deployments.models import Deployment
+from deployments.rules.sharing import Level
+from deployments.services.timeline import announce, record
+from node.pages.live import account_group, changed
+
+
+def own_teams(identity: Identity, path: str) -> list[str]:
+    """Return the teams in which the identity's role includes `path`."""
+    rows = TeamMembership.objects.filter(identity=identity).select_related("role", "team__organisation")
+    return sorted(str(row.team) for row in rows if covered(tuple(row.role.capabilities), [path]))
+
+
+def own_team(identity: Identity, name: str, path: str) -> Team:
+    """Return the team with this name; raise Refusal if the identity's role in it does not include `path`."""
+    team = team_get(identity, name)
+    why = "" if is_root(identity) else team_lacks(identity, team.pk, path)
+    if why:
+        raise Refusal(
+            "not_authorized",
+            f"{identity} may not invoke {path} for {team}: {why}",
+            status=403,
+            hint=f"ask an admin of {team.organisation} for a role in the team that includes {path}",
+            capability=path,
+        )
+    return team
+
+
+def demand_owner(deployment: Deployment, actor: Identity) -> None:
+    """Raise Refusal `not_authorized` unless `actor` may share the deployment."""
+    if deployment.owner_id != actor.pk and not is_root(actor):
+        raise Refusal(
+            "not_authorized",
+            f"{deployment.name} belongs to {deployment.owner}: only they or an administrator may share it",
+            status=403,
+            hint=f"ask {deployment.owner}",
+        )
+
+
+def rights_changed(people: QuerySet[Identity]) -> None:
+    """Let the open connections of these people check their rights after the commit."""
+    changed(*(account_group(user) for user in people.values_list("user", flat=True) if user))
+
+
+def team_set(
+    deployment: Deployment, team: Team | None, *, actor: Identity, level: Level = Level.MANAGE
+) -> None:
+    """Share the deployment with a team instead of the previous one, or with no team."""
+    demand_owner(deployment, actor)
+    with transaction.atomic():
+        # Announce before the change as well, to update the pages of the previous team's members.
+        announce(deployment)
+        rights_changed(Identity.objects.filter(team_memberships__team=deployment.team_id or 0))
+        Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
+        deployment.team, deployment.team_level = team, level
+        text = f"shared with the team {team}" if team else "no longer shared with a team"
+        record(deployment, "notice", f"{text}, by {actor}", actor=actor.did)
+        announce(deployment)

@@ -1,0 +1,212 @@
+"""The submission of an ensemble as a deployment. Everything that can be checked is checked first."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import uuid
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from django.db import transaction
+
+from capabilities.models import Identity, Team
+from capabilities.rules.full_disk import demand_room
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.rounds import sites_to_ask
+from deployments.ensemble import Parsed, Problem, parse, parse_document
+from deployments.ensemble.model import Ensemble
+from deployments.files.services import demand_bundles
+from deployments.image.services import with_images
+from deployments.models import Deployment
+from deployments.open.publishing import publications_pass_on
+from deployments.queue.services.queue import refuse_full
+from deployments.quota.services import enforce, limits_of
+from deployments.rules.confinement import allowances_needed
+from deployments.rules.machines import MAY_BE_APART
+from deployments.secret.services import demand_secrets, with_logins
+from deployments.services.confinement import refuse_forbidden
+from deployments.services.stop import ADVANCE as ADVANCE
+from deployments.services.succession import predecessors_take, succession_record
+from deployments.services.timeline import announce, record
+from deployments.version.services import version_create
+from deployments.volume.places import request_for
+from deployments.volume.services import refuse_second_writer, volumes_adopted
+from deployments.volume.told import volumes_told
+from node.models import Node
+from node.peers.services.host import host_up
+from node.wake import wake
+
+NAME_MAX = 60
+
+
+@dataclass(frozen=True, slots=True)
+class Given:
+    """A submitted ensemble: the result of parsing it, and its text."""
+
+    parsed: Parsed
+    text: str
+
+
+def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Given:
+    """Parse an ensemble; raise Refusal `invalid_ensemble` with all errors and their lines.
+
+    With `strict`, raise Refusal `warnings` if there are any warnings.
+    """
+    if isinstance(ensemble, str):
+        given = Given(parse(ensemble), ensemble)
+    else:
+        text = json.dumps(ensemble, ensure_ascii=False, indent=2)
+        # An object with only V1 comes from a parser. Any other was written by a person: report lines and placeholders.
+        given = Given(parse_document(ensemble) if set(ensemble) == {"V1"} else parse(text), text)
+    given.parsed.required()
+    if strict:
+        given.parsed.strictly()
+    return given
+
+
+def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
+    """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
+    if allowances_needed(ensemble.document()) and not _others_asked(owner, ensemble):
+        refuse_forbidden(ensemble, node, owner)
+    demand_bundles(owner, ensemble)
+    demand_secrets(owner, ensemble)
+
+
+def deadline_seconds(asked: float | None) -> float:
+    """Return the time in which a deployment has to run, by default that of the settings; refuse impossible ones."""
+    seconds = NUMBERS.deployment_deadline_s if asked is None else asked
+    if not NUMBERS.deployment_min_time_s <= seconds <= NUMBERS.deployment_deadline_max_s or seconds <= 0:
+        raise Refusal(
+            "deadline_out_of_range",
+            f"a deadline of {seconds:g} s is not possible",
+            hint=f"give more than {NUMBERS.deployment_min_time_s:g} and at most "
+            f"{NUMBERS.deployment_deadline_max_s:g} seconds",
+        )
+    return seconds
+
+
+def deployment_submit(
+    *,
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | Given,
+    now: datetime,
+    deadline_s: float | None = None,
+    name: str = "",
+    queue: bool = False,
+    queue_s: float | None = None,
+    max_runtime_s: float | None = None,
+    team: Team | None = None,
+    replace_same: bool = False,
+) -> Deployment:
+    """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
+
+    `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
+    one is prepared.
+    """
+    demand_room()
+    given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
+    config = with_images(owner, with_logins(owner, given.parsed.required()))
+    refuse_unready(owner, node, config)
+    seconds = deadline_seconds(deadline_s)
+    wait_s = _queue_seconds(queue_s) if queue else None
+    if queue:
+        refuse_full(node, owner)
+    if max_runtime_s is not None:
+        asked_ns = max(1, int(max_runtime_s * 10**9))
+        config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
+    config, bounded = bound_runtime(owner, volumes_adopted(owner, config))
+    called = name_of(config, name)
+    if not replace_same:
+        refuse_second_writer(owner, called, config)
+    volumes = volumes_told(owner, config, called)
+    demand = demand_of(config)
+    with transaction.atomic():
+        before = predecessors_take(owner, called) if replace_same else []
+        predecessors = [old.pk for old in before]
+        enforce(
+            owner,
+            demand,
+            succeeds=called,
+            predecessors=predecessors,
+            running_time_s=config.max_runtime_s or None,
+        )
+        key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
+        deployment = Deployment.objects.create(
+            id=key,
+            version=version_create(key, 1, config, source=given.text, author=owner.did),
+            predecessors=predecessors,
+            owner=owner,
+            team=team,
+            orchestrator=node,
+            name=called,
+            metadata=dict(config.metadata),
+            only_tasks=all(spec.type == "task" for spec in config.allocations.values()),
+            demand=demand.document(),
+            queue_wanted=queue,
+            queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
+            deadline_at=now + timedelta(seconds=seconds),
+            created_at=now,
+            updated_at=now,
+        )
+        record(deployment, "status", f"submitted by {owner}", actor=owner.did, to=deployment.status)
+        for text in bounded:
+            record(deployment, "notice", text)
+        for text in notices(given.parsed):
+            record(deployment, "notice", text, in_vain=True)
+        for told in volumes:
+            record(deployment, "notice", told.sentence, volume=told.document())
+        succession_record(deployment, before)
+        if not before:
+            publications_pass_on(deployment, config, replaces=replace_same, now=now)
+        announce(deployment)
+        wake(ADVANCE, deployment.pk, queue="orchestrator")
+    return deployment
+
+
+def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
+    """Return the warnings about an ensemble that has not been placed yet."""
+    config = given.parsed.required()
+    may_be_apart = len(config.nodes) > 1 and _others_asked(owner, config)
+    return (*given.parsed.doubts, MAY_BE_APART) if may_be_apart else given.parsed.doubts
+
+
+def name_of(config: Ensemble, asked: str = "") -> str:
+    """Return the name that a deployment of the ensemble gets."""
+    return (asked or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
+
+
+def _others_asked(owner: Identity, config: Ensemble) -> bool:
+    """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
+    asked, silent = sites_to_ask(request_for(owner, config, name_of(config)))
+    return bool(asked or (silent and host_up())) or Node.objects.count() > 1
+
+
+def bound_runtime(owner: Identity, config: Ensemble) -> tuple[Ensemble, list[str]]:
+    """Return the ensemble, with the owner's quota as `max_runtime` if it has none, and notices about that."""
+    limit = limits_of(owner)[0].running_time_s
+    if limit is None or config.max_runtime_ns:
+        return config, []
+    text = f"max_runtime: {limit} s, the quota of running time"
+    return replace(config, max_runtime_ns=limit * 10**9), [text]
+
+
+def _queue_seconds(requested: float | None) -> float:
+    seconds = NUMBERS.queue_wait_s if requested is None else requested
+    if not 0 < seconds <= NUMBERS.queue_wait_max_s:
+        raise Refusal(
+            "queue_time_out_of_range",
+            f"waiting {seconds:g} s in the queue is not possible",
+            hint=f"give more than 0 and at most {NUMBERS.queue_wait_max_s:g} seconds",
+        )
+    return seconds
+
+
+def notices(parsed: Parsed) -> list[str]:
+    """Return a sentence for each member that has no effect; `deployments/ensemble/effects.py` lists them."""
+    return [f"{problem.path}: {problem.message}" for problem in parsed.effects.idle]

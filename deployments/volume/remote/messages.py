@@ -1,0 +1,63 @@
+"""Requests and responses about the volumes that an orchestrator has at a provider."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+from pydantic import ConfigDict, Field
+
+from deployments.rules.browsing import PATH_MAX, FileWork
+from node.actors.rules.message import Message
+
+LIST: Final = "/dms/deployment/volume/list"
+DELETE: Final = "/dms/deployment/volume/delete"
+FILES: Final = "/dms/deployment/volume/files"
+AT_ONCE: Final = 500
+NAME_PATTERN: Final = r"^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$"
+
+
+class StoredListRequest(Message):
+    """The part of the list to return."""
+
+    after: int = Field(0, alias="After", ge=0, lt=2**63, description="`Next` of the last answer.")
+
+
+class StoredName(Message):
+    """A volume of the calling site."""
+
+    peer: str = Field(alias="Peer", max_length=128, description="Peer id of its node.")
+    name: str = Field(alias="Name", pattern=NAME_PATTERN, description="With the key of its person, if any.")
+
+
+class StoredVolume(StoredName):
+    """A volume with its size. An unnamed one also says what declares it."""
+
+    model_config = ConfigDict(extra="ignore")  # a later release may add members
+
+    used_bytes: int | None = Field(None, alias="UsedBytes", ge=0, lt=2**62, description="Null: not measured.")
+    missing: bool = Field(False, alias="Missing", description="Its files are gone.")
+    last_allocation: str = Field("", alias="LastAllocation", max_length=255)
+    deployment_name: str = Field("", alias="DeploymentName", max_length=200)
+    allocation_name: str = Field("", alias="AllocationName", max_length=255)
+    destination: str = Field("", alias="Destination", max_length=4_096)
+
+
+class StoredList(Message):
+    """Volumes of the calling site."""
+
+    model_config = ConfigDict(extra="ignore")
+
+    volumes: list[StoredVolume] = Field(alias="Volumes", max_length=AT_ONCE)
+    next: int = Field(0, alias="Next", ge=0, lt=2**63, description="Where the list goes on; 0: it ends here.")
+
+
+class StoredFilesRequest(StoredName):
+    """Work on the files of a volume."""
+
+    files: FileWork = Field(alias="Files")
+    command: list[Annotated[str, Field(max_length=PATH_MAX)]] = Field(
+        alias="Command",
+        min_length=1,
+        max_length=8,
+        description="The path, and the numbers that the work takes.",
+    )
