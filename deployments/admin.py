@@ -1,8 +1,8 @@
-"""The admin pages of deployments, allocations, bids, shares and jobs. They change things only by invoking behaviors."""
+"""The admin pages of deployments, allocations, bids, parts and jobs. They change things only by invoking behaviors."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from django.contrib import admin
@@ -36,6 +36,7 @@ from deployments.models import (
     Secret,
     Sharing,
     UsageHour,
+    Version,
     Visit,
     VmImage,
     WebAddress,
@@ -80,7 +81,7 @@ def each(request: HttpRequest, behavior: str, keys: Iterable[str], done: str) ->
 def control(request: HttpRequest, behavior: str, rows: QuerySet[Allocation], done: str) -> None:
     """Invoke a behavior with each allocation, and show each result."""
     for row in rows:
-        asked = {"ID": row.deployment_id, "AllocationName": str(row)}
+        asked = {"ID": row.deployment_id, "AllocationName": str(row) if row.current else row.instance_name}
         invoke_told(request, behavior, asked, f"Allocation {row} of {row.deployment_id[:8]}", done)
 
 
@@ -152,6 +153,41 @@ class AllocationTombstoneAdmin(ReadOnlyAdmin):
     search_fields = ["allocation_id", "deployment_name", "owner_did", "image"]
 
 
+@admin.register(Version)
+class VersionAdmin(ReadOnlyAdmin):
+    """Versions: what people asked for, as they submitted it and as it was parsed."""
+
+    list_display = ["deployment", "number", "author", "created_at"]
+    list_select_related = ["deployment"]
+    list_left_out = ("source", "ensemble", *under("deployment", DOCUMENTS))
+    ordering = ["-created_at", "id"]
+    search_fields = ["deployment__name", "deployment__id"]
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Leave out those of deleted deployments."""
+        return super().get_queryset(request).filter(deployment__delete_wanted=False)
+
+
+class Instances(admin.SimpleListFilter):
+    """Lists the instances that serve, unless the person asks for the others."""
+
+    title = "instances"
+    parameter_name = "instances"
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, str]]:
+        """Return the choices beside the usual one."""
+        return [("replaced", "Replaced or waiting"), ("all", "All")]
+
+    def choices(self, changelist: Any) -> Iterator[Any]:
+        """Name the usual choice, which Django calls "All"."""
+        usual, *others = super().choices(changelist)
+        yield from ({**usual, "display": "Current"}, *others)
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        """Return the chosen instances."""
+        return queryset if self.value() == "all" else queryset.filter(current=self.value() != "replaced")
+
+
 @admin.register(Allocation)
 class AllocationAdmin(ReadOnlyAdmin):
     """Allocations."""
@@ -160,6 +196,7 @@ class AllocationAdmin(ReadOnlyAdmin):
         "name",
         "deployment",
         "status_shown",
+        "desired",
         "health",
         "node",
         "executor",
@@ -167,7 +204,7 @@ class AllocationAdmin(ReadOnlyAdmin):
         "started_at",
         "ended_at",
     ]
-    list_filter = ["status", one_of("executor", EXECUTORS), one_of("type", ("task", "service"))]
+    list_filter = [Instances, "status", one_of("executor", EXECUTORS), one_of("type", ("task", "service"))]
     list_select_related = ["deployment", "node"]
     list_left_out = ("spec", *under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
     ordering = ["-created_at", "id"]

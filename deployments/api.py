@@ -33,9 +33,11 @@ from deployments.selectors import (
     needed_by,
     visible_to,
     warnings_of,
+    with_version,
 )
 from deployments.services.succession import succession_of
 from deployments.services.unconfirmed_ends import unreached
+from node.machine.api import AllocationId
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import Exported, listed, page_of
 from node.pages.verbs import Members, Verb, Verbs
@@ -56,6 +58,9 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
         help_text="Why it has this place; empty if it does not wait."
     )
     owner_name = serializers.CharField(source="owner.name", read_only=True)
+    version = serializers.IntegerField(
+        source="version.number", read_only=True, help_text="The number of the version that is wanted."
+    )
     needed = serializers.SerializerMethodField()
     public = serializers.SerializerMethodField(help_text=PUBLIC_SAYS)
 
@@ -119,6 +124,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "orchestrator",
             "site",
             "job_of",
+            "version",
+            "desired",
             "status",
             "outcome",
             "reason",
@@ -144,6 +151,8 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     """A deployment with its ensemble, its manifest and the reasons for its status."""
 
     team = serializers.CharField(read_only=True, allow_null=True, help_text="The team that shares it.")
+    source = serializers.CharField(read_only=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
+    ensemble = serializers.JSONField(read_only=True, help_text="The parsed ensemble (V1).")
     manifest = serializers.SerializerMethodField()
     price = serializers.SerializerMethodField(
         help_text="The sum of its bids for an hour: amounts by currency, unpriced (parts without a price), words."
@@ -199,7 +208,7 @@ class EventSerializer(serializers.ModelSerializer[DeploymentEvent]):
     """One line of a deployment's timeline."""
 
     deployment_id = serializers.CharField(read_only=True)
-    allocation_id = serializers.CharField(read_only=True, allow_null=True)
+    allocation_id = AllocationId(allow_null=True)
 
     class Meta:
         model = DeploymentEvent
@@ -246,7 +255,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         """Return the deployments that the caller may see; lists leave out the long columns."""
         rows = visible_to(identity_of(self.request)).select_related("owner", "orchestrator")
         left_out = (*UNLISTED, *under("orchestrator", NODE_DOCUMENTS))
-        return rows.defer(*left_out) if self.action == "list" else rows
+        return with_version(rows).defer(*left_out) if self.action == "list" else rows
 
     def get_serializer_class(self) -> type[serializers.BaseSerializer[Any]]:
         """Return the serializer of a list or of one deployment."""

@@ -16,7 +16,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import messages, outside
-from deployments.allocation.selectors import current
+from deployments.allocation.selectors import current, silent_places
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.logs.query import LogQuery
@@ -34,6 +34,7 @@ from deployments.selectors import (
     allocation_view,
     deployment_get,
     visible_to,
+    with_version,
 )
 from deployments.services.stop import stop_ask
 from deployments.services.succession import successors_of
@@ -230,7 +231,7 @@ def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> mess
     The node also writes the whole log to its disk, and the answer names the folder.
     """
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation = allocation_of(deployment, request.allocation_name)
+    allocation = allocation_of(deployment, request.allocation_name, replaced=True)
     source = outside.OUTSIDE.logs
     notices: list[str] = []
     texts = {
@@ -255,11 +256,14 @@ def deployment_logs(call: Call, request: messages.DeploymentLogsRequest) -> mess
 def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> messages.DeploymentInfoResponse:
     """Return the status, manifest, allocations and timeline of a deployment."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    allocations = [
+    instances = [
         row
-        for row in deployment.allocations.all()
+        for row in with_version(
+            deployment.instances.all() if request.include_replaced else deployment.allocations
+        )
         if not request.allocation_names or {str(row), row.name} & set(request.allocation_names)
     ]
+    allocations = [row for row in instances if row.current]
     logs = None
     if request.include_logs:
         logs = {
@@ -275,7 +279,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         reason=deployment.reason,
         reasons=deployment.reasons,
         manifest=manifest_of(deployment),
-        allocations=[allocation_view(row) for row in allocations],
+        allocations=[allocation_view(row) for row in instances],
         events=[
             dict(row) | {"at": row["at"].isoformat()}
             for row in deployment.events.values("at", "actor", "kind", "text", "data")
@@ -342,7 +346,9 @@ def deployment_started(
     ]
     for row in ended:
         allocation_start_ask(row, **by)
-    return messages.DeploymentStartResponse(id=deployment.pk, started=sorted(map(str, ended)))
+    return messages.DeploymentStartResponse(
+        id=deployment.pk, started=sorted(map(str, ended)), unreached=silent_places(ended) or None
+    )
 
 
 SHOWN = 1_000

@@ -25,6 +25,7 @@ ORIGINAL_STATES = (
     "Completed",
 )  # fmt: skip
 GO_ZEROS = (0, "", "0001-01-01T00:00:00Z")
+SILENT_SAYS = "Its sites and nodes that do not answer at present. They get the wish when they are back."
 UNREACHED_SAYS = "Sites and nodes that could not be told yet to stop their part of the deployment."
 
 
@@ -203,7 +204,8 @@ class DeploymentManifestResponse(Message):
 class DeploymentLogsRequest(Message):
     """The part of an allocation's log to return.
 
-    `AllocationName` is `node.allocation`, or the allocation's name alone where that is unambiguous.
+    `AllocationName` is `node.allocation`, or the allocation's name alone where that is unambiguous. With `~ROUND`
+    at its end it means one instance, also a replaced one.
     """
 
     ensemble_id: str = Field(alias="EnsembleID")
@@ -267,6 +269,9 @@ class DeploymentInfoRequest(DeploymentStatusRequest):
     """A deployment, by id or name, and what the answer includes."""
 
     include_logs: bool = Field(False, alias="IncludeLogs")
+    include_replaced: bool = Field(
+        False, alias="IncludeReplaced", description="`Allocations` also has the instances that do not serve."
+    )
     allocation_names: list[str] = Field(default_factory=list, alias="AllocationNames")
 
 
@@ -319,4 +324,5 @@ class DeploymentStartResponse(Message):
     ok: bool = Field(True, alias="OK")
     id: str = Field(alias="ID")
     started: list[str] = Field(alias="Started")
+    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_SAYS)
     error: str = Field("", alias="Error")

@@ -20,7 +20,12 @@ def of_deployments(node: Node) -> Iterator[Metric]:
     yield _by(
         "dms_deployments", "Deployments by status.", "status", Deployment.objects.filter(orchestrator=node)
     )
-    yield _by("dms_allocations", "Allocations by status.", "status", Allocation.objects.filter(node=node))
+    yield _by(
+        "dms_allocations",
+        "Allocations by status.",
+        "status",
+        Allocation.objects.filter(node=node, current=True),
+    )
     running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING).exclude(health="")
     yield _by(
         "dms_allocations_health", "Running allocations with health checks, by health.", "health", running

@@ -1,6 +1,6 @@
 """The deletion of ended deployments. People see no trace at once; rows and files are removed in the background.
 
-1. One transaction marks a deployment as deleted and writes a tombstone for each allocation that was ever started.
+1. One transaction marks a deployment as deleted and writes a tombstone for each instance that was ever started.
 2. A worker deletes the rows of marked deployments, a few thousand in each transaction, and then their folders. If it is
    killed, the next sweep continues. Deployments that another site still has to stop are deleted after that.
 """
@@ -70,6 +70,7 @@ def _mark(keys: list[str], actor: str) -> int:
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
+        # An instance that never began still has the count of the attempts before it.
         begun = Allocation.objects.filter(deployment__in=rows).filter(
             ~Q(execution_id="") | Q(started_at__isnull=False)
         )
@@ -92,7 +93,7 @@ def tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
     """Return the tombstone of an allocation, not yet stored."""
     params = (allocation.spec.get("execution") or {}) if isinstance(allocation.spec, dict) else {}
     return AllocationTombstone(
-        allocation_id=allocation.pk,
+        allocation_id=allocation.public_id if allocation.current else allocation.instance_id,
         deployment_id=allocation.deployment_id,
         deployment_name=allocation.deployment.name,
         name=str(allocation),

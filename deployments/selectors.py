@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable
 from functools import lru_cache
-from typing import Any
+from typing import Any, TypeVar
 
 from django.db.models import Exists, Q, QuerySet
 
@@ -32,6 +32,7 @@ from deployments.rules.demand import Demand
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
 from deployments.version.selectors import ensemble_in
+from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 
 # No id is longer, and SQLite refuses a pattern of 50 kB.
@@ -40,6 +41,7 @@ ID_SHORT = 8
 SHOWN = 5
 LATEST = 25
 DEMANDS_KEPT = 256
+Row = TypeVar("Row", Deployment, Allocation)
 
 
 def visible_to(identity: Identity) -> QuerySet[Deployment]:
@@ -82,7 +84,7 @@ def _of(identity: Identity, owner: str, deployment: str = "") -> Q:
 
 
 def allocations_visible_to(identity: Identity) -> QuerySet[Allocation]:
-    """Return the allocations that an identity may see: those of `visible_to`."""
+    """Return the instances that an identity may see, also replaced ones: those of `visible_to`."""
     # Excluding the few deployments that are being deleted is faster than joining the deployment of every row.
     # Usually there are none, and then `Exists` spares the database a lookup for each row.
     rows = Allocation.objects.exclude(Exists(_deleted()), deployment__in=_deleted())
@@ -256,29 +258,69 @@ def _ambiguous(fact: str, matches: list[Deployment], shown: int = ID_SHORT) -> R
     )
 
 
+def instances_of(key: str) -> Q:
+    """Return the filter for all instances of the allocation with this id; with `~ROUND` for that one alone."""
+    public, marked, number = key.partition("~")
+    deployment, _, names = public.partition("_")
+    node, _, name = names.partition(".")
+    rows = Q(deployment_id=deployment, ensemble_node=node, name=name)
+    if not marked:
+        return rows
+    return rows & Q(pk=public if number == FIRST else key)
+
+
 def with_id(key: str) -> Q:
-    """Return the filter for the instance that an id means: the current one. With `~ROUND` it means that of a round."""
-    public, _, number = key.partition("~")
-    rows = Q(deployment_id=public.partition("_")[0]) & (Q(pk=public) | Q(pk__startswith=f"{public}~"))
-    return rows & (Q(round=int(number)) if number.isdecimal() and len(number) < 10 else Q(current=not number))
+    """Return the filter for the instance that an id means: the one that serves now, unless it ends with `~ROUND`."""
+    return instances_of(key) if "~" in key else instances_of(key) & Q(current=True)
 
 
-def allocation_of(deployment: Deployment, name: str) -> Allocation:
-    """Return an allocation by `node.allocation`, name or id; with an empty `name`, the only allocation."""
+def key_of(allocation_id: str) -> str:
+    """Return the key of the instance that an id means, empty if there is none."""
+    return Allocation.objects.filter(with_id(allocation_id)).values_list("pk", flat=True).first() or ""
+
+
+def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) -> Allocation:
+    """Return an allocation by `node.allocation`, name or id; with an empty `name`, the only allocation.
+
+    A name that ends with `~ROUND` means one instance. Only with `replaced` may that be one that does not serve.
+    """
     rows = list(deployment.allocations.all())
-    for row in rows:
-        if name in {str(row), row.name, row.pk, row.public_id} or (not name and len(rows) == 1):
-            return row
-    refusal = not_found("allocation", name or "(none given)")
-    refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")
-    raise refusal
+    own, marked, number = name.partition("~")
+    found = next((row for row in rows if own in {str(row), row.name, row.public_id}), None)
+    if not name and len(rows) == 1:
+        found = rows[0]
+    if found and marked:
+        found = deployment.instances.filter(with_id(f"{found.public_id}~{number}")).first()
+    if found is None:
+        refusal = not_found("allocation", name or "(none given)")
+        refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")
+        raise refusal
+    if not (found.current or replaced):
+        raise Refusal(
+            "allocation_not_running",
+            f"{found.instance_name} is not the instance of {found} that serves now",
+            status=409,
+            hint=f"name it without ~{number}",
+        )
+    return found
+
+
+def with_version(rows: QuerySet[Row]) -> QuerySet[Row]:
+    """Read the number of each row's version in the same query, without its documents."""
+    return rows.select_related("version").defer("version__source", "version__ensemble")
 
 
 def allocation_view(allocation: Allocation) -> dict[str, Any]:
-    """Return an allocation as behaviors show it."""
+    """Return an allocation as behaviors show it. Read a list of them `with_version`."""
     return {
         "id": allocation.public_id,
         "name": str(allocation),
+        "instance": allocation.instance_id,
+        "current": allocation.current,
+        "replaces": allocation.replaced_instance_id,
+        "version": allocation.version.number,
+        "desired": allocation.desired,
+        "awaits": allocation.awaits,
         "deployment_id": allocation.deployment_id,
         "node": allocation.node_id and str(allocation.node_id),
         "type": allocation.type,

@@ -1,4 +1,4 @@
-"""Resource use of allocations, read from samples: the newest figures and series for charts."""
+"""Reads of allocations: their resource use, as the newest figures and as series for charts, and who has them."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from datetime import datetime, timedelta
 from itertools import groupby
 from typing import Any
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.allocation.rules.usage import Point, of_granted, rates, series
-from deployments.models import Allocation, AllocationSample
+from deployments.models import Allocation, AllocationSample, Part
 from deployments.selectors import allocations_visible_to
 from node.machine.rules.resources import Resources
+from node.peers.selectors.names import SiteNames
 
 FIELDS = (
     "at", "attempt", "cpu_ns", "cpu_percent", "ram_used_bytes", "ram_limit_bytes", "rx_bytes", "tx_bytes",
@@ -32,7 +33,7 @@ def samples_visible_to(identity: Identity) -> QuerySet[AllocationSample]:
 
 
 def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, dict[str, Any]]:
-    """Return the current resource use of each allocation, by id. Figures are null if there is no recent sample."""
+    """Return the current resource use of each instance, by key. Figures are null if there is no recent sample."""
     rows = {allocation.pk: allocation for allocation in allocations}
     since = now - timedelta(seconds=NUMBERS.allocation_sample_s * CURRENT_TURNS)
     points: dict[str, list[Point]] = {key: [] for key in rows}
@@ -44,7 +45,7 @@ def current(allocations: Iterable[Allocation], now: datetime) -> dict[str, dict[
 def histories(
     allocations: Iterable[Allocation], start: datetime, end: datetime, step_s: int
 ) -> dict[str, dict[str, Any]]:
-    """Return the samples of each allocation, by id, from `start` to `end` in steps. Columns may be empty."""
+    """Return the samples of each instance, by key, from `start` to `end` in steps. Columns may be empty."""
     keys = [allocation.pk for allocation in allocations]
     kept_alone = step_s >= NUMBERS.allocation_samples_step_s
     every_s = NUMBERS.allocation_samples_step_s if kept_alone else NUMBERS.allocation_sample_s
@@ -82,7 +83,7 @@ def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
     if last is not None:
         moving["cpu_percent"] = last.cpu_percent
     return {
-        "id": allocation.pk,
+        "id": allocation.public_id,
         "name": str(allocation),
         "deployment_id": allocation.deployment_id,
         "deployment": allocation.deployment.name,
@@ -111,3 +112,14 @@ def holder_of(allocation_id: str) -> Holder:
     """Return for whom an allocation draws on supplies: its owner, and in a job also the person of that site."""
     found = Allocation.objects.filter(pk=allocation_id).values_list("owner_id", "deployment__person").first()
     return tuple(filter(None, found or ()))
+
+
+def silent_places(allocations: Sequence[Allocation]) -> list[str]:
+    """Return the names of the sites and nodes of these allocations that do not answer at present."""
+    parts = Part.objects.filter(
+        ~Q(trouble="") | Q(lost_at__isnull=False),
+        deployment__in={row.deployment_id for row in allocations},
+        site__in={row.node.site for row in allocations},
+    )
+    sites = map(SiteNames().name, parts.values_list("site", flat=True))
+    return sorted({*sites, *(row.node.name for row in allocations if row.node.lost_at)})

@@ -49,7 +49,7 @@ def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResp
         title=str(found),
         above=deployment.name,
         above_url=reverse("deployment", args=[deployment.pk]),
-        content=f"/api/v1/allocations/{found.pk}/files/content/",
+        content=f"/api/v1/allocations/{found.public_id}/files/content/",
         upload_to=f"/api/v1{EXEC}",
         ticket={"EnsembleID": deployment.pk, "AllocationName": str(found)},
         command=f"{deployment.pk[:8]}/{found}",

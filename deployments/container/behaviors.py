@@ -67,7 +67,9 @@ def container_stop(call: Call, request: ContainerStopRequest) -> ContainerStopRe
         deployment_shutdown(call, DeploymentRequest(id=allocation.deployment_id))
     else:
         allocation_stop_ask(allocation, actor=call.invoker.did, name=call.invoker.name)
-    return ContainerStopResponse(ok=True, ensemble_id=allocation.deployment_id, allocation_id=allocation.pk)
+    return ContainerStopResponse(
+        ok=True, ensemble_id=allocation.deployment_id, allocation_id=allocation.public_id
+    )
 
 
 @behavior("/dms/node/container/list", request=ContainerListRequest, response=ContainerListResponse)

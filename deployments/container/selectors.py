@@ -11,7 +11,7 @@ from deployments.container.messages import ContainerItem
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE
 from deployments.rules import states
-from deployments.selectors import allocations_visible_to, visible_to
+from deployments.selectors import allocations_visible_to, visible_to, with_id
 from node.actors.registry import Call
 from node.machine.rules.resources import Resources
 from node.models import ForeignContainer
@@ -50,7 +50,7 @@ def own_item(row: Allocation) -> ContainerItem:
         image=str(params.get("image") or ""),
         ensemble_id=row.deployment_id,
         deployment=row.deployment.name,
-        allocation_id=row.pk,
+        allocation_id=row.public_id,
         owner=row.owner.did,
         ports=row.ports,
         since=row.started_at.isoformat() if row.started_at else None,
@@ -89,7 +89,7 @@ def find(call: Call, key: str, executor: str = "") -> Allocation:
     Otherwise raises Refusal, which says whether the container is external, has ended, or does not exist.
     """
     rows = own_rows(call, executor)
-    found = [row for row in rows if key in (row.pk, row.execution_id, container_name(row))]
+    found = [row for row in rows if key in (row.public_id, row.execution_id, container_name(row))]
     if not found:
         # A name of the caller's own means nobody else's container, also after its end.
         own = Q(name=key) | Q(allocations__in=Allocation.objects.filter(_named(key)))
@@ -133,7 +133,7 @@ def _refuse_external(call: Call, key: str) -> None:
 
 def _refuse_ended(call: Call, key: str) -> None:
     ended = allocations_visible_to(call.invoker).filter(node=call.node, status__in=states.ALLOCATION_TERMINAL)
-    row = ended.filter(Q(pk=key) | Q(execution_id=key)).first()
+    row = ended.filter(with_id(key) | Q(execution_id=key)).first()
     if row is not None:
         raise Refusal(
             "container_not_running",

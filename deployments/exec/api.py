@@ -10,15 +10,14 @@ from rest_framework import serializers, viewsets
 from capabilities.caller import identity_of
 from deployments.models import ExecSession
 from deployments.selectors import exec_sessions_visible_to
+from node.machine.api import AllocationId
 
 
 class ExecSessionSerializer(serializers.ModelSerializer[ExecSession]):
     """An exec session: who ran which command inside which allocation, and how it ended."""
 
     owner = serializers.CharField(source="owner.did", read_only=True)
-    allocation_id = serializers.CharField(
-        read_only=True, allow_null=True, help_text="Null for work on the files of a volume."
-    )
+    allocation_id = AllocationId(allow_null=True, help_text="Null for work on the files of a volume.")
     volume = serializers.CharField(read_only=True, allow_null=True, help_text="The name of the volume.")
 
     class Meta:

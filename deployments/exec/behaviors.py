@@ -80,7 +80,7 @@ def exec_ticket(call: Call, allocation: Allocation, command: Command, door: str)
         ticket=ticket,
         path=f"{door}{ticket}/",
         expires_at=session.expires_at.isoformat(),
-        allocation_id=allocation.pk,
+        allocation_id=allocation.public_id,
         allocation_name=str(allocation),
         executor=allocation.executor,
     )

@@ -24,6 +24,7 @@ from deployments.open.rules import secret_digest
 from deployments.outside import Command
 from deployments.rules.browsing import CHANGING, told
 from deployments.services.timeline import announce, record
+from node.machine.rules.instances import public_id
 from node.models import Volume
 
 # The reason of the audit entry about the end of a session begins so.
@@ -188,7 +189,7 @@ def exec_end(
                 **(
                     {"Volume": str(session.volume)}
                     if session.volume
-                    else {"Allocation": session.allocation_id}
+                    else {"Allocation": public_id(session.allocation_id or "")}
                 ),
                 "Command": _words(session),
                 "User": session.user,

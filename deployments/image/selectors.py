@@ -19,6 +19,7 @@ from deployments.rules.users import Users
 from deployments.selectors import team_share_lacks, visible_to
 from deployments.waiting import Unplaced, unplaced
 from node.image.rules import asked_for
+from node.machine.rules.instances import public_id
 from node.models import Image, KeptContainer, Node
 from node.volume.people import keeper
 
@@ -114,7 +115,7 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
         there = nodes[node_id]
         for key in asked_for([str(reference)], {name: row.names for name, row in there.items()}):
             if deployment in seen:
-                found[there[key].pk].allocations.append(pk)
+                found[there[key].pk].allocations.append(public_id(pk))
             else:
                 found[there[key].pk].others += 1
     return found

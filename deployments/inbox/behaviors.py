@@ -7,19 +7,21 @@ id, which is its inbox.
 from __future__ import annotations
 
 from capabilities.rules.refusal import not_found
+from deployments.allocation.instances import log_holder
 from deployments.engine.wishes import allocation_start_ask
 from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation
 from deployments.remote import messages
 from deployments.remote.services.routing import OWN_INBOX, route_to_allocation, site_of
-from deployments.selectors import allocations_visible_to, deployment_get
+from deployments.selectors import allocation_of, allocations_visible_to, deployment_get, with_id
 from node.actors.registry import Call, behavior
 
 
 @behavior(f"{OWN_INBOX}start", request=messages.OfAllocation, response=messages.Done, changes=True)
 def inbox_start(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended; one that runs, or waits for its start, is left alone."""
-    allocation_start_ask(_found(call, request.alloc_name), actor=call.invoker.did, name=call.invoker.name)
+    found = allocation_of(_found(call, request.alloc_name).deployment, request.alloc_name)
+    allocation_start_ask(found, actor=call.invoker.did, name=call.invoker.name)
     return messages.Done(ok=True)
 
 
@@ -34,7 +36,9 @@ def inbox_stats(call: Call, request: messages.UsageRequest) -> messages.Usage:
 def inbox_logs(call: Call, request: messages.LogPartRequest) -> messages.LogPart:
     """Return the part of an allocation's log after a cursor; with `Follow`, wait a moment for new lines."""
     found = _found(call, request.alloc_name)
-    if not site_of(found):
+    holder, _ = log_holder(found, request.query())
+    # The log of an instance that another site ran before has been copied here.
+    if not (site_of(holder) and holder.current):
         return log_part(found, request)
     asked = {name: value for name, value in request.wire().items() if name not in ("Epoch", "AllocName")}
     return messages.LogPart.model_validate(route_to_allocation(found, "logs", asked).payload)
@@ -53,7 +57,7 @@ def inbox_health_register(call: Call, request: messages.HealthRegisterRequest) -
 
 
 def _found(call: Call, key: str) -> Allocation:
-    row = allocations_visible_to(call.invoker).filter(pk=key).first()
+    row = allocations_visible_to(call.invoker).filter(with_id(key)).first()
     if row is None:
         raise not_found("allocation", key or "(none given)")
     deployment_get(call.invoker, row.deployment_id, to=call.path)

@@ -9,7 +9,8 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.rules.failures import explain
-from deployments.rules.states import UNWANTED, Desired
+from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
+from node.machine.rules.instances import instance_id, public_id
 from node.models import Node
 from node.volume.people import keeper
 from node.workers.claims import Leased
@@ -164,15 +165,16 @@ class Allocation(Recorded, Leased):
             models.Index(fields=["node", "status"], name="allocation_on_node"),
             # These serve the lists of one person, of everybody, and of one status.
             models.Index(
-                fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor"],
+                fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor", "current"],
                 name="allocation_listed",
             ),
             models.Index(
-                fields=["-created_at", "id", "deployment", "status", "type", "executor"],
+                fields=["-created_at", "id", "deployment", "status", "type", "executor", "current"],
                 name="allocation_newest",
             ),
             models.Index(
-                fields=["status", "-created_at", "id", "deployment", "owner"], name="allocation_in_status"
+                fields=["status", "-created_at", "id", "deployment", "owner", "current"],
+                name="allocation_in_status",
             ),
         ]
 
@@ -182,7 +184,22 @@ class Allocation(Recorded, Leased):
     @property
     def public_id(self) -> str:
         """The id of its allocation, which stays when that moves."""
-        return self.id.partition("~")[0]
+        return public_id(self.id)
+
+    @property
+    def instance_id(self) -> str:
+        """The id that means this instance, whether it serves or not."""
+        return instance_id(self.id)
+
+    @property
+    def instance_name(self) -> str:
+        """The same within its deployment: `node.allocation~round`."""
+        return self.instance_id.partition("_")[2]
+
+    @property
+    def replaced_instance_id(self) -> str | None:
+        """The `instance_id` of the instance whose place it took."""
+        return self.replaces_id and instance_id(self.replaces_id)
 
     @property
     def stopping(self) -> bool:
@@ -212,9 +229,29 @@ class Allocation(Recorded, Leased):
         return explain(self.reason, self.detail)
 
     @property
+    def why_replaced(self) -> str:
+        """Why it had to go: what its owner or the engine wanted, or else the cause of its end."""
+        return self.desired_why or self.why
+
+    @property
     def standing(self) -> str:
-        """The status as people see it: `node lost` replaces `running` while the node is lost."""
+        """The status as people see it: `node lost` instead of `running`, `standby` instead of `pending`."""
+        if self.status == self.Status.PENDING and self.desired == Desired.STANDBY:
+            return self.Status.STANDBY
         return "node lost" if self.status == self.Status.RUNNING and self.node.lost_at else self.status
+
+    @property
+    def awaits(self) -> str:
+        """What its wish still waits for, in words; empty if nothing, or if `restart_why` says it."""
+        if self.status in ALLOCATION_TERMINAL:
+            return ""
+        if self.desired in UNWANTED:
+            return f"to be stopped: {self.desired_why}" if self.desired_why else "to be stopped"
+        if self.desired != Desired.STANDBY:
+            return ""
+        if self.prepared_at:
+            return "prepared; it starts when what it replaces has ended"
+        return "being prepared, while what it replaces goes on"
 
 
 class AllocationAttempt(models.Model):
@@ -289,6 +326,7 @@ class AllocationSample(models.Model):
 class AllocationTombstone(models.Model):
     """The permanent record of a started allocation whose deployment is deleted. It is never changed or deleted."""
 
+    # A replaced instance has its `instance_id` here.
     allocation_id = models.CharField(primary_key=True, max_length=255)
     deployment_id = models.CharField(max_length=64, db_index=True)
     deployment_name = models.CharField(max_length=200)

@@ -88,7 +88,7 @@ def open_ticket(call: Call, allocation: Allocation, port: int, door: str) -> Ope
         ticket=ticket,
         path=f"{door}{ticket}/" if call.source != "peer" else door,
         lifetime_s=NUMBERS.open_ticket_lifetime_s,
-        allocation_id=allocation.pk,
+        allocation_id=allocation.public_id,
         allocation_name=str(allocation),
     )
 

@@ -6,7 +6,7 @@ ticket says only who asked for which port, and that the audit log has an entry a
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from django.core import signing
@@ -17,7 +17,9 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.paths import path_at
+from deployments.selectors import key_of
 from deployments.sharing.checks import allocation_refused
+from node.machine.rules.instances import public_id
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
@@ -53,6 +55,12 @@ def ticket_read(text: str) -> Ticket:
             hint=f"{OPEN} issues a new one",
         ) from None
     return Ticket(identity, allocation, port, site)
+
+
+def ticket_now(ticket: Ticket) -> Ticket:
+    """Return a person's ticket for the instance that serves now: it outlasts a move. Another site asks again."""
+    key = "" if ticket.site else key_of(public_id(ticket.allocation))
+    return replace(ticket, allocation=key) if key else ticket
 
 
 def open_refused(identity: Identity, ticket: Ticket) -> Refusal | None:

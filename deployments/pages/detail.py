@@ -38,9 +38,8 @@ from node.models import KeptContainer
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
+REPLACED_SHOWN = 50
 EVENTS_SHOWN = 200
-
-
 WEB_PAGES_SHOWN = 3
 
 LAUNCH = (states.PREPARING, states.COMMITTING, states.PROVISIONING)
@@ -53,6 +52,9 @@ class DeploymentPage:
     deployment: Deployment
     allocations: list[Allocation]
     allocations_total: int
+    # The instances that do not serve: the newest that were replaced, and those that wait to take over.
+    replaced: list[Allocation]
+    successors: list[Allocation]
     bids: Bids
     parts: list[PartLine]
     job: JobOf | None
@@ -83,6 +85,11 @@ class DeploymentPage:
             a for a in self.allocations if a.standing == "running" and a.node.site not in self.lost_sites
         ]
         return [(str(a), port) for a in running for port in self.web_ports.get(a.pk, ())][:WEB_PAGES_SHOWN]
+
+    @property
+    def more_replaced(self) -> bool:
+        """Whether there may be more replaced instances than the page has."""
+        return len(self.replaced) + len(self.successors) == REPLACED_SHOWN
 
     @property
     def queue_place(self) -> str:
@@ -164,6 +171,8 @@ def deployment_page(
     total = len(allocations)
     if total == ALLOCATIONS_SHOWN:
         total = deployment.allocations.count()
+    others = deployment.instances.filter(current=False).select_related("node").defer("spec")
+    aside = list(others.order_by("-round", "pk")[:REPLACED_SHOWN])
     events = list(deployment.events.select_related("allocation").order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
     events_total = len(events) if len(events) < EVENTS_SHOWN else deployment.events.count()
     names = SiteNames()
@@ -173,12 +182,16 @@ def deployment_page(
         deployment=deployment,
         allocations=allocations,
         allocations_total=total,
+        replaced=[row for row in aside if row.desired == states.Desired.RETIRE],
+        successors=[row for row in aside if row.desired != states.Desired.RETIRE],
         bids=bids,
         parts=parts,
         job=job_of(deployment, names),
         committed=committed_of(deployment, allocations),
         graph=graph_of(deployment, allocations, parts, bids, names),
-        site_names={row.node.site: names.name(row.node.site) for row in allocations if row.node.site},
+        site_names={
+            row.node.site: names.name(row.node.site) for row in (*allocations, *aside) if row.node.site
+        },
         lost_sites={line.part.site for line in parts if line.lost},
         steps=steps(
             status=deployment.status,

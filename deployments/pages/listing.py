@@ -109,7 +109,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     names = SiteNames()
     public = publications(keys)
     grouped = (
-        Allocation.objects.filter(deployment__in=keys)
+        Allocation.objects.filter(deployment__in=keys, current=True)
         .order_by()
         .values("deployment_id", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))

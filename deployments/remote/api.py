@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import cached_property
-from typing import ClassVar
+from typing import Any, ClassVar
 
 from django.db.models import QuerySet
 from rest_framework import serializers, viewsets
@@ -27,7 +27,7 @@ class ShareSerializer(serializers.ModelSerializer[Part]):
         """Return the node of each ensemble node."""
         return {one.ensemble_node: str(one.node_id) for one in self._instances(row)}
 
-    def get_ports(self, row: Part) -> dict[str, list[dict[str, object]]]:
+    def get_ports(self, row: Part) -> dict[str, list[dict[str, Any]]]:
         """Return the ports of each allocation."""
         return {one.name: [port | {"host": one.host} for port in one.ports] for one in self._instances(row)}
 

@@ -80,7 +80,9 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[Deployment]]:
     # Few ensembles name secrets, and the others are not worth parsing.
     told = rows.filter(status__in=states.UNFINISHED).annotate(text=Cast("version__ensemble", TextField()))
     usable: dict[int, Usable] = {}
-    for row in told.filter(text__contains="secret").select_related("owner", "team").order_by("created_at"):
+    for row in (
+        told.filter(text__contains="secret").select_related("owner", "team", "version").order_by("created_at")
+    ):
         if row.owner_id not in usable:
             usable[row.owner_id] = usable_by(row.owner)
         known = usable[row.owner_id].found

@@ -38,6 +38,7 @@ from deployments.volume.selectors import (
 )
 from deployments.volume.tickets import files_ticket
 from node.actors.registry import Call, behavior
+from node.machine.rules.instances import public_id
 from node.models import Node, Volume
 from node.selectors import node_named
 
@@ -67,7 +68,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
         **_item(row, users).model_dump(),
         mounts=[
             VolumeMount(
-                allocation=mount.allocation_id,
+                allocation=public_id(mount.allocation_id),
                 deployment=mount.deployment_name,
                 waits=mount.waits,
                 destination=mount.destination,
@@ -176,6 +177,6 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         measured_at=row.measured_at.isoformat() if row.measured_at else None,
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,
         created_at=row.created_at.isoformat(),
-        mounted_by=users.allocations,
+        mounted_by=[public_id(key) for key in users.allocations],
         others=users.others,
     )

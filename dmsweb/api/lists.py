@@ -11,7 +11,7 @@ from typing import Any, ClassVar
 from django import forms
 from django.db.models import AutoField, DateTimeField, IntegerField, PositiveIntegerField, Q, QuerySet
 from django.utils import timezone
-from django_filters import IsoDateTimeFilter, NumberFilter
+from django_filters import CharFilter, IsoDateTimeFilter, NumberFilter
 from django_filters.rest_framework import DjangoFilterBackend, FilterSet
 from rest_framework.exceptions import ValidationError
 from rest_framework.filters import OrderingFilter, SearchFilter
@@ -22,6 +22,8 @@ from rest_framework.response import Response
 from capabilities.paging import rows_of
 from capabilities.rules.refusal import Reason, Refusal
 from capabilities.rules.times import point
+from deployments.models import Allocation
+from deployments.selectors import instances_of
 from node.actors.rules.parsing import INTEGER_MAX
 
 
@@ -62,6 +64,17 @@ class IntegerFilter(NumberFilter):  # type: ignore[misc]
         super().__init__(*args, min_value=-INTEGER_MAX, max_value=INTEGER_MAX, **kwargs)
 
 
+class AllocationFilter(CharFilter):  # type: ignore[misc]
+    """A filter for the rows of an allocation, whichever of its instances they belong to."""
+
+    def filter(self, qs: QuerySet[Any], value: str) -> QuerySet[Any]:
+        """Return the rows of the allocation with this id, or of one instance."""
+        if not value:
+            return qs
+        keys = Allocation.objects.filter(instances_of(value)).values_list("pk", flat=True)
+        return qs.filter(**{f"{self.field_name}__in": [value, *keys]})
+
+
 class Filters(FilterSet):  # type: ignore[misc]
     """The filters of a view that declares only field names."""
 
@@ -74,6 +87,8 @@ class Filters(FilterSet):  # type: ignore[misc]
     @classmethod
     def filter_for_lookup(cls, field: Any, lookup_type: str) -> Any:
         """Compare a relation with a plain key. The library's choice of rows would name those of other people, too."""
+        if field.attname == "allocation_id" and lookup_type == "exact":
+            return AllocationFilter, {}
         return super().filter_for_lookup(field.target_field if field.is_relation else field, lookup_type)
 
 

@@ -20,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.allocation.logs import FOLLOWERS, log_check
 from deployments.logs.query import LogQuery, from_params
 from deployments.outside import OUTSIDE
+from deployments.selectors import key_of
 from dmsweb.sockets.access import entrance
 from dmsweb.sockets.watch import Watched, look_at
 
@@ -55,7 +56,9 @@ class LogConsumer(Watched, AsyncJsonWebsocketConsumer):  # type: ignore[misc]
         self.sender: asyncio.Task[None] | None = None
         who = await database_sync_to_async(entrance)(self.scope)
         asked = parse_qs(self.scope["query_string"].decode())
-        self.allocation = self.scope["url_route"]["kwargs"]["allocation"]
+        self.allocation = await database_sync_to_async(key_of)(
+            self.scope["url_route"]["kwargs"]["allocation"]
+        )
         try:
             self.query = wanted({name: values[0] for name, values in asked.items()})
         except Refusal:

@@ -19,7 +19,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.allocation.selectors import holder_of
-from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
+from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_now, ticket_read
 from deployments.outside import OUTSIDE, Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
@@ -50,7 +50,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         with ExitStack() as held:
             try:
-                self.ticket = self.given_ticket()
+                self.ticket = await database_sync_to_async(ticket_now)(self.given_ticket())
                 if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                     raise refusal
                 held.enter_context(await CONNECTIONS.aheld(await self.holder()))

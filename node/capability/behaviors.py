@@ -12,6 +12,7 @@ from node.actors.rules.message import Message, OnNode
 from node.capability import benchmark as benchmarks
 from node.capability.rules.preferences import POLICIES
 from node.capability.services import capability_set, place_of, preferences_set, source_of
+from node.machine.rules.instances import public_id
 from node.machine.services.ledger import ledger
 from node.models import BenchmarkRun, Node, Reservation
 from node.selectors import amount_of, onboarded, reservations_visible_to
@@ -157,7 +158,9 @@ def _capability(reader: Identity, node: Node) -> CapabilityResponse:
     return CapabilityResponse(
         registered=MachineCapability(resources=offer and offer.document(), benchmark=figures, **said),
         available=MachineCapability(resources=free, benchmark=figures, **said),
-        locked={row.allocation_id: amount_of(row).document() for row in locked.order_by("created_at")},
+        locked={
+            public_id(row.allocation_id): amount_of(row).document() for row in locked.order_by("created_at")
+        },
     )
 
 

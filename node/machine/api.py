@@ -15,6 +15,7 @@ from rest_framework.response import Response
 
 from capabilities.caller import identity_of
 from node.capability.services import place_of, source_of
+from node.machine.rules.instances import public_id
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import ledger
 from node.machine.services.ports import port_ranges
@@ -115,9 +116,21 @@ class SampleSerializer(serializers.ModelSerializer[UsageSample]):
         fields = ("at", "cpu_percent", "ram_used_bytes", "disk_used_bytes", "gpus")
 
 
+class AllocationId(serializers.CharField):
+    """The key of an instance, shown as the id of its allocation."""
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(read_only=True, **options)
+
+    def to_representation(self, value: str) -> str:
+        """Return the id."""
+        return public_id(value)
+
+
 class ReservationSerializer(serializers.ModelSerializer[Reservation]):
     """One line of the ledger."""
 
+    allocation_id = AllocationId()
     node = serializers.CharField(source="node.name", read_only=True)
     owner = serializers.CharField(source="owner.did", read_only=True)
 
@@ -142,6 +155,7 @@ class ReservationSerializer(serializers.ModelSerializer[Reservation]):
 class PortSerializer(serializers.ModelSerializer[PortReservation]):
     """One port that is reserved for an allocation."""
 
+    allocation_id = AllocationId()
     node = serializers.CharField(source="node.name", read_only=True)
 
     class Meta:
@@ -303,6 +317,15 @@ class ReservationViewSet(viewsets.ReadOnlyModelViewSet[Reservation]):
     def get_queryset(self) -> QuerySet[Reservation]:
         """Return what the caller may see."""
         return reservations_visible_to(identity_of(self.request))
+
+    def get_object(self) -> Reservation:
+        """Return the line of an allocation. While a successor waits it has two, and the older one is meant."""
+        key = self.kwargs["allocation_id"]
+        lines = self.get_queryset().filter(deployment_id=key.partition("_")[0]).order_by("created_at")
+        return (
+            next((line for line in lines if public_id(line.allocation_id) == key), None)
+            or super().get_object()
+        )
 
 
 class PortViewSet(viewsets.ReadOnlyModelViewSet[PortReservation]):

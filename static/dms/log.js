@@ -101,7 +101,9 @@ function follow() {
   const stream = byId("log-stream").value;
   const choices = { stream, since: byId("log-since").value, attempt: byId("log-attempt").value, timestamps: times ? "1" : "" };
   const query = new URLSearchParams(Object.entries(choices).filter(([, value]) => value)).toString();
-  const wanted = allocation && `${allocation}?${query}`;
+  // The log of an instance ends when its allocation moves, so another instance needs another socket.
+  const instance = byId("log-allocation").selectedOptions[0]?.dataset.instance ?? "";
+  const wanted = allocation && `${allocation}?${query}?${instance}`;
   if (!wanted && !current) {
     if (over()) state("no log", "grey");
     repaint();

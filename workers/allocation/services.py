@@ -309,7 +309,7 @@ def collect(execution_id: str) -> None:
     if allocation is None or allocation.status != Allocation.Status.RUNNING:
         return
     with (
-        bind(allocation=allocation.pk, deployment=allocation.deployment_id),
+        bind(allocation=allocation.public_id, deployment=allocation.deployment_id),
         following("allocation_collect", allocation.deployment_id),
     ):
         _collect(allocation)

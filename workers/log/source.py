@@ -12,6 +12,7 @@ from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.instances import earlier_instances, log_holder
 from deployments.ensemble.secrets import named_by
 from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
@@ -55,6 +56,7 @@ class AllocationLogs:
     ) -> Iterator[bytes]:
         """Yield chunks; see `deployments.outside.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
+        allocation, query = log_holder(allocation, query)
         if on_other_node(allocation.node):
             return log_of(allocation, query, stopped, tell=tell)
         if site_of(allocation):
@@ -76,6 +78,7 @@ class AllocationLogs:
     ) -> Part:
         """Return the next pieces; see `deployments.outside.LogSource`."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
+        allocation, query = log_holder(allocation, query)
         if on_other_node(allocation.node):
             return part_of(allocation, query, cursor, most_bytes=most_bytes, wait_s=wait_s)
         if not query.attempt or not cursor.attempt:
@@ -114,17 +117,24 @@ class AllocationLogs:
         if on_other_node(allocation.node):
             numbers: list[int] = json.loads(b"".join(log_of(allocation, LogQuery(), never, what="attempts")))
             return numbers
-        known = set(kept_attempts(allocation))
-        return sorted(known | {allocation.attempt} - {0})
+        # Another machine may have the logs of earlier instances. It keeps the last attempt of each.
+        earlier = earlier_instances(allocation).values_list("attempt", flat=True)
+        kept = (
+            number
+            for number in kept_attempts(allocation)
+            if allocation.current or number <= allocation.attempt
+        )
+        return sorted({*earlier, *kept, allocation.attempt} - {0})
 
     def write(self, allocation_id: str) -> str:
         """Write both streams to files as they are now, and return their folder."""
         allocation = Allocation.objects.select_related("node__identity").get(pk=allocation_id)
         if on_other_node(allocation.node):
             return b"".join(log_of(allocation, LogQuery(), never, what="write")).decode()
-        if site_of(allocation):
+        over = allocation.status in states.ALLOCATION_TERMINAL
+        if site_of(allocation) and not (over and logs.whole(allocation)):
             logs.keep(allocation)
-        elif allocation.status not in states.ALLOCATION_TERMINAL:
+        elif not over:
             keep_logs(allocation)
         return str(folder_of(allocation))
 

@@ -8,7 +8,7 @@ from typing import ClassVar
 from django.db.models import QuerySet
 from django.http import HttpResponseBase
 from drf_spectacular.types import OpenApiTypes
-from drf_spectacular.utils import OpenApiParameter, extend_schema
+from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_view
 from rest_framework import serializers, viewsets
 from rest_framework.decorators import action
 from rest_framework.generics import get_object_or_404
@@ -32,7 +32,13 @@ from deployments.models import (
     AllocationSample,
     AllocationTombstone,
 )
-from deployments.selectors import allocations_visible_to, demand_on, tombstones_visible_to
+from deployments.selectors import (
+    allocations_visible_to,
+    demand_on,
+    tombstones_visible_to,
+    with_id,
+    with_version,
+)
 from node.machine.services.kept import kept_size
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.pages.lists import listed, page_of
@@ -43,6 +49,25 @@ from node.peers.selectors.names import SiteNames
 class AllocationSerializer(serializers.ModelSerializer[Allocation]):
     """An allocation: one workload of a deployment."""
 
+    id = serializers.CharField(
+        source="public_id",
+        read_only=True,
+        help_text="<deployment>_<node>.<allocation>. In an address it means the instance that serves now.",
+    )
+    instance = serializers.CharField(  # type: ignore[assignment]
+        source="instance_id",
+        read_only=True,
+        help_text="<id>~<round>. In an address it means this instance, also after it was replaced.",
+    )
+    replaces = serializers.CharField(
+        source="replaced_instance_id",
+        read_only=True,
+        allow_null=True,
+        help_text="The instance whose place it took.",
+    )
+    version = serializers.IntegerField(
+        source="version.number", read_only=True, help_text="The version of its deployment that it runs."
+    )
     owner = serializers.CharField(source="owner.did", read_only=True)
     node = serializers.CharField(source="node.name", read_only=True)
     deployment_id = serializers.CharField(read_only=True)
@@ -56,9 +81,13 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         help_text="Name of the site that orchestrates it; empty for this site."
     )
     standing = serializers.CharField(
-        read_only=True, help_text="The status, or `node lost` while its node is lost."
+        read_only=True,
+        help_text="The status; `node lost` while its node is lost, `standby` while it waits to replace something.",
     )
-
+    awaits = serializers.CharField(read_only=True, help_text="What its wish still waits for, in words.")
+    restart_why = serializers.CharField(
+        read_only=True, help_text="Why it is being restarted; empty if it is not."
+    )
     kept_bytes = serializers.IntegerField(
         read_only=True,
         default=0,
@@ -81,6 +110,10 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         model = Allocation
         fields = (
             "id",
+            "instance",
+            "current",
+            "replaces",
+            "version",
             "deployment_id",
             "job_of",
             "owner",
@@ -96,6 +129,8 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "ports",
             "priv_addr",
             "exposed",
+            "desired",
+            "awaits",
             "status",
             "standing",
             "reason",
@@ -159,6 +194,16 @@ class AllocationSampleSerializer(serializers.ModelSerializer[AllocationSample]):
         )
 
 
+class AllocationListSerializer(serializers.Serializer[None]):
+    """The parameter of the list that is no filter."""
+
+    replaced = serializers.BooleanField(
+        default=False,
+        help_text="Also list the instances that do not serve: replaced ones, and waiting successors.",
+    )
+
+
+@extend_schema_view(list=extend_schema(parameters=[AllocationListSerializer]))
 class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocation]):
     """Allocations: the workloads of deployments."""
 
@@ -192,9 +237,17 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
 
     def get_queryset(self) -> QuerySet[Allocation]:
         rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
-        rows = rows.annotate(kept_bytes=kept_size())
-        left_out = (*under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
-        return rows.defer("spec", *left_out) if self.action == "list" else rows
+        rows = with_version(rows).annotate(kept_bytes=kept_size())
+        if self.action != "list":
+            return rows
+        asked = AllocationListSerializer(data=self.request.query_params)
+        asked.is_valid(raise_exception=True)
+        rows = rows if asked.validated_data["replaced"] else rows.filter(current=True)
+        return rows.defer("spec", *under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
+
+    def get_object(self) -> Allocation:
+        """Return the instance that the address means."""
+        return get_object_or_404(self.get_queryset(), with_id(self.key))
 
     def row(self) -> Members:
         """Name the allocation by its id, which begins with that of its deployment."""
@@ -202,7 +255,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
 
     def files_of(self, request: Request, pk: str) -> Place:
         """Return the files of an allocation that runs, or that has ended and left results."""
-        allocation = get_object_or_404(self.get_queryset().select_related("deployment"), pk=pk)
+        allocation = self.get_object()
         demand_on(identity_of(request), allocation.deployment, EXEC)
         return Place(
             allocation=allocation,
@@ -243,7 +296,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     @action(detail=True, filterset_fields=(), search_fields=())
     def logs(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Read the allocation's log as text; with `follow` until it ends or the caller leaves."""
-        allocation = get_object_or_404(self.get_queryset().select_related("deployment"), pk=pk)
+        allocation = self.get_object()
         return answer(allocation, identity_of(request), request.query_params)
 
     @extend_schema(
@@ -260,7 +313,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     @action(detail=True, filterset_fields=(), search_fields=())
     def results(self, request: Request, pk: str = "") -> HttpResponseBase:
         """Download the results of an ended allocation: a tar archive with the paths that its ensemble names."""
-        allocation = get_object_or_404(self.get_queryset(), pk=pk)
+        allocation = self.get_object()
         demand_on(identity_of(request), allocation.deployment, EXEC)
         offset = request.query_params.get("offset", "0")
         place = request.query_params.get("file", "")
@@ -271,12 +324,12 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
     @listed(AttemptSerializer)
     def attempts(self, request: Request, pk: str = "") -> Response:
         """List the attempts of the allocation: why each was started and how it ended, newest first."""
-        return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).attempts.order_by("-number"))
+        return page_of(self, self.get_object().attempts.order_by("-number"))
 
     @listed(AllocationSampleSerializer)
     def samples(self, request: Request, pk: str = "") -> Response:
         """List what the allocation used, newest first."""
-        return page_of(self, get_object_or_404(self.get_queryset(), pk=pk).samples.order_by("-at"))
+        return page_of(self, self.get_object().samples.order_by("-at"))
 
 
 class TombstoneSerializer(serializers.ModelSerializer[AllocationTombstone]):

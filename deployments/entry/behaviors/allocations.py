@@ -13,11 +13,18 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments.allocation.rules.usage import refuse_too_many, step_for
-from deployments.allocation.selectors import current, histories
+from deployments.allocation.selectors import current, histories, silent_places
 from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
+from deployments.messages import SILENT_SAYS
 from deployments.models import Allocation
 from deployments.rules import states
-from deployments.selectors import allocation_of, allocation_view, allocations_visible_to, deployment_get
+from deployments.selectors import (
+    allocation_of,
+    allocation_view,
+    allocations_visible_to,
+    deployment_get,
+    with_version,
+)
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
 
@@ -38,7 +45,7 @@ def allocations_list(call: Call, request: Empty) -> AllocationsListResponse:
         .exclude(status__in=states.ALLOCATION_TERMINAL)
         .order_by("created_at")
     )
-    return AllocationsListResponse(allocations=[allocation_view(row) for row in rows])
+    return AllocationsListResponse(allocations=[allocation_view(row) for row in with_version(rows)])
 
 
 class AllocationControlRequest(Message):
@@ -57,6 +64,7 @@ class AllocationControlResponse(Message):
 
     ok: bool = Field(True, alias="OK")
     allocation_id: str = Field(alias="AllocationID")
+    unreached: list[str] | None = Field(None, alias="Unreached", description=SILENT_SAYS)
     error: str = Field("", alias="Error")
 
 
@@ -70,7 +78,7 @@ def allocation_restart(call: Call, request: AllocationControlRequest) -> Allocat
     """Restart an allocation of a running deployment. It keeps its resources and ports."""
     found = _find(call, request)
     allocation_restart_ask(found, actor=call.invoker.did, name=call.invoker.name)
-    return AllocationControlResponse(allocation_id=found.pk)
+    return _accepted(found)
 
 
 @behavior(
@@ -83,7 +91,13 @@ def allocation_stop(call: Call, request: AllocationControlRequest) -> Allocation
     """Stop one allocation for good. After its last allocation, the deployment is completed."""
     found = _find(call, request)
     allocation_stop_ask(found, actor=call.invoker.did, name=call.invoker.name)
-    return AllocationControlResponse(allocation_id=found.pk)
+    return _accepted(found)
+
+
+def _accepted(allocation: Allocation) -> AllocationControlResponse:
+    return AllocationControlResponse(
+        allocation_id=allocation.public_id, unreached=silent_places([allocation]) or None
+    )
 
 
 def _find(call: Call, request: AllocationControlRequest) -> Allocation:
@@ -105,7 +119,9 @@ class AllocationStatsRequest(Message):
         description="Id or name of a deployment; empty: all running allocations that the caller may see.",
     )
     allocation_name: str = Field(
-        "", alias="AllocationName", description="Report only this allocation; needs EnsembleID."
+        "",
+        alias="AllocationName",
+        description="Report only this allocation, or with `~ROUND` one instance; needs EnsembleID.",
     )
     from_: str | None = Field(
         None, alias="From", description="Start of the history, in RFC 3339; default: one hour before `To`."
@@ -157,8 +173,8 @@ def _rows(call: Call, request: AllocationStatsRequest) -> QuerySet[Allocation]:
     if request.ensemble_id:
         deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
         if request.allocation_name:
-            return visible.filter(pk=allocation_of(deployment, request.allocation_name).pk)
-        return visible.filter(deployment=deployment).order_by("level", "pk")
+            return visible.filter(pk=allocation_of(deployment, request.allocation_name, replaced=True).pk)
+        return visible.filter(deployment=deployment, current=True).order_by("level", "pk")
     if request.allocation_name:
         raise Refusal(
             "invalid_request",

@@ -37,7 +37,7 @@ def node_give_up(call: Call, *, force: bool) -> int:
             f"{len(left)} allocations were on {node.name}: " + ", ".join(str(row) for row in left[:20]),
             status=409,
             hint="wait until it is back, or use Force (--force), which ends their deployments as failed",
-            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.pk) for row in left),
+            reasons=tuple(Reason("running", f"{row} is {row.standing}", row.public_id) for row in left),
         )
     why = f"its node {node.name} was given up"
     for row in left:

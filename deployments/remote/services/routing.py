@@ -138,7 +138,7 @@ def to_allocation(inbox: str, behavior: str, payload: Payload) -> tuple[str, Pay
     if epoch is not None:
         return path_at(row.deployment_id, found), {"Epoch": epoch} | given | {"AllocName": str(row)}
     if found.startswith(OWN_INBOX):
-        return found, given | {"Epoch": 0, "AllocName": row.pk}
+        return found, given | {"Epoch": 0, "AllocName": inbox}
     return found, {"ID": row.deployment_id, "AllocationName": str(row)}
 
 

@@ -15,7 +15,8 @@ from dmsweb.cli.common.output import EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.waiting import TERMINAL, rest, tell_end
 
-_wait = click.option("--wait", is_flag=True, help="Wait until the deployment has ended.")
+UNENDED = frozenset({"pending", "running", "standby"})
+_wait = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout = click.option(
     "--timeout", type=Seconds(0), default=120.0, help="With --wait: seconds to wait; then exit code 3."
 )
@@ -132,7 +133,14 @@ def restart(session: Session, deployment: str, allocation: str) -> None:
     """Invoke /dms/node/allocation/restart."""
     payload = {"ID": deployment, "AllocationName": allocation}
     answer = session.call("/dms/node/allocation/restart", payload)
-    session.show(answer, lambda out: out.line(f"{answer['AllocationID']} is being restarted"))
+    session.show(answer, lambda out: out.line(f"{answer['AllocationID']} {_asked(answer, 'restarted')}"))
+
+
+def _asked(answer: dict[str, Any], done: str) -> str:
+    """Say what becomes of an allocation. Its site or node may get the wish only later."""
+    if names := answer.get("Unreached"):
+        return f"is to be {done} once {', '.join(names)} answers again"
+    return f"is being {done}"
 
 
 @verb("stop", help="Stop a deployment, or one allocation of it; `start` starts it again.")
@@ -147,7 +155,16 @@ def stop(session: Session, deployment: str, allocation: str, wait: bool, timeout
         return
     payload = {"ID": deployment, "AllocationName": allocation}
     answer = session.call("/dms/node/allocation/stop", payload)
-    session.show(answer, lambda out: out.line(f"{answer['AllocationID']} is being stopped"))
+    key, began = answer["AllocationID"], time.monotonic()
+    while wait and (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
+        if time.monotonic() > began + timeout:
+            session.show(answer, lambda out: None)
+            session.output.log(f"still {status} after {timeout:g} s; {key} {_asked(answer, 'stopped')}")
+            session.exit(EXIT_TIMED_OUT)
+        rest(began)
+    if wait:
+        answer.pop("Unreached", None)
+    session.show(answer, lambda out: out.line(f"{key} {'has ended' if wait else _asked(answer, 'stopped')}"))
 
 
 @verb("start", help="Start a stopped or failed deployment again, or only some of its allocations.")
@@ -165,6 +182,8 @@ def start(
     payload = {"ID": deployment, "AllocationNames": list(allocations)}
     answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
     names = ", ".join(answer["Started"])
+    if silent := answer.get("Unreached"):
+        names += f", once {', '.join(silent)} answers again"
     if not wait:
         session.show(
             answer, lambda out: out.line(f"starting {names}" if names else "nothing of it has ended")

@@ -12,7 +12,7 @@ from capabilities.rules.times import point
 from deployments.rules.outcomes import OUTCOMES
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.show import bid_row
+from dmsweb.cli.deployment.show import bid_row, round_of
 from node.machine.rules.quantities import show_bytes
 
 
@@ -112,6 +112,7 @@ COLUMNS = {
     "--limit", type=click.IntRange(1, 1000), default=50, show_default=True, help="Number of entries to show."
 )
 @click.option("--offset", type=click.IntRange(0), default=0, help="Number of entries to skip.")
+@click.option("--replaced", is_flag=True, help="Allocations: also the instances that were replaced.")
 @click.option("--deployment", default="", help="Events: only of this deployment.")
 @click.option("--allocation", default="", help="Events: only of the allocation with this id.")
 @click.option("--node", default="", help="Events: only of the node with this name.")
@@ -134,18 +135,21 @@ def get(
     sort: str,
     limit: int,
     offset: int,
+    replaced: bool,
     **asked: Any,
 ) -> None:
     """Print one page of a list. Allocations, bids and events can be limited to one DEPLOYMENT."""
     if of and what not in OF_ONE:
         raise click.UsageError(f"`get {what}` takes no DEPLOYMENT")
+    if replaced and what != "allocations":
+        raise click.UsageError("--replaced works only with `get allocations`")
     if what == "events":
         asked["deployment"] = asked["deployment"] or of
         events(session, search=search, sort=sort, limit=limit, offset=offset, **asked)
         return
     if given := [name for name, value in asked.items() if value]:
         raise click.UsageError(f"--{given[0]} works only with `get events`")
-    params = {"search": search, "ordering": sort, "limit": limit, "offset": offset}
+    params = {"search": search, "ordering": sort, "limit": limit, "offset": offset, "replaced": replaced}
     ended = what == "deployments" and status in OUTCOMES
     params["verdict" if what == "bids" else "outcome" if ended else "status"] = status
     if of:
@@ -178,9 +182,10 @@ def _deployment_row(item: dict[str, Any]) -> dict[str, Any]:
 
 
 def _allocation_row(item: dict[str, Any]) -> dict[str, Any]:
-    """Add the size of its kept container. Earlier releases do not send it."""
+    """Add the size of its kept container, and mark one that stands by. Earlier releases send neither."""
     size = item.get("kept_bytes")
-    return item | {"kept": size and show_bytes(size)}
+    status = "standby" if item.get("standing") == "standby" else item["status"]
+    return item | {"name": item["name"] + round_of(item), "status": status, "kept": size and show_bytes(size)}
 
 
 def _short(name: str, text: str) -> str:

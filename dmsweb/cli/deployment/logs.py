@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from typing import Any
+from urllib.parse import quote
 
 import click
 
@@ -17,7 +18,11 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import everything
 
 
-@verb("logs", help="Print the log of an allocation, or of all allocations of a deployment.")
+@verb(
+    "logs",
+    help="Print the log of an allocation, or of all allocations of a deployment. "
+    "ALLOCATION~ROUND names a replaced instance.",
+)
 @click.argument("deployment", shell_complete=deployment_names)
 @click.argument("allocation", default="")
 @click.option(
@@ -71,10 +76,11 @@ def logs(
         session.show(session.call("/dms/node/deployment/logs", payload), lambda out: None)
         return
     document = everything(session, deployment)
+    name, mark, instance = allocation.partition("~")
     found = [
         item
         for item in document["allocations"]
-        if not allocation or allocation in {item["name"], item["name"].split(".")[-1]}
+        if not allocation or name in {item["name"], item["name"].split(".")[-1]}
     ]
     if not found:
         known = (
@@ -89,7 +95,9 @@ def logs(
     for item in found if not follow else found[:1]:
         if len(found) > 1 and not follow:
             session.output.line(f"== {item['name']}")
-        for kind, chunk in session.log(f"/allocations/{item['id']}/logs/", **params):
+        for kind, chunk in session.log(
+            f"/allocations/{item['id']}{mark}{quote(instance, safe='')}/logs/", **params
+        ):
             if kind == NOTICE and (session.json or not is_lost(chunk)):
                 session.notice(item["name"], chunk)
             else:

@@ -39,6 +39,13 @@ def where(allocation: dict[str, Any]) -> str:
     return node if site in ("", node) else f"{node} of {site}"
 
 
+def round_of(allocation: dict[str, Any]) -> str:
+    """Return the `~ROUND` that names an instance which does not serve, else an empty text."""
+    return (
+        "" if allocation.get("current", True) else str(allocation["instance"]).removeprefix(allocation["id"])
+    )
+
+
 def tell_placement(session: Session, warnings: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Print and return the site's warnings about the placement. Those about a line of the file were printed before."""
     found = [one for one in warnings if not one["line"]]
@@ -85,8 +92,9 @@ def shares_table(out: Output, shares: list[dict[str, Any]]) -> None:
     help="Show everything about one deployment, named by its id, the id's first 8 characters, or its name.",
 )
 @click.argument("deployment", shell_complete=deployment_names)
-def show(session: Session, deployment: str) -> None:
-    document = everything(session, deployment)
+@click.option("--replaced", is_flag=True, help="Also show the instances that were replaced.")
+def show(session: Session, deployment: str, replaced: bool) -> None:
+    document = everything(session, deployment, replaced=replaced)
 
     def people(out: Output) -> None:
         ended = f" ({document['outcome']})" if document.get("outcome") else ""
@@ -110,7 +118,7 @@ def show(session: Session, deployment: str) -> None:
             out.line(_warning_line(warning))
         rows = [
             [
-                item["name"],
+                item["name"] + round_of(item),
                 where(item),
                 item.get("standing") or item["status"],
                 # The person who stopped it wants to know that it had no time to end by itself.
@@ -123,8 +131,8 @@ def show(session: Session, deployment: str) -> None:
         ]
         out.table(table(["allocation", "on", "status", "", "health", "address", "ports"], rows))
         for item in document["allocations"]:
-            for note in item.get("notes", "").splitlines():
-                out.line(f"{item['name']}: {note}")
+            for note in filter(None, [item.get("awaits"), *item.get("notes", "").splitlines()]):
+                out.line(f"{item['name']}{round_of(item)}: {note}")
             if size := item.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 out.line(f"{item['name']}: its container keeps {show_bytes(size)} of files; {frees}")
@@ -136,10 +144,11 @@ def show(session: Session, deployment: str) -> None:
     session.show(document, people)
 
 
-def everything(session: Session, deployment: str) -> dict[str, Any]:
+def everything(session: Session, deployment: str, *, replaced: bool = False) -> dict[str, Any]:
     """Return a deployment with all its `allocations` (named `node.allocation`), `events` and `shares`."""
     document = session.deployment(deployment)
-    allocations = session.pages("/allocations/", deployment=document["id"], ordering="level")
+    asked: dict[str, Any] = {"replaced": True} if replaced else {}
+    allocations = session.pages("/allocations/", deployment=document["id"], ordering="level", **asked)
     for item in allocations:
         item["name"] = f"{item['ensemble_node']}.{item['name']}"
     events = session.pages(f"/deployments/{document['id']}/events/")

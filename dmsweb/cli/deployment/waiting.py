@@ -168,8 +168,13 @@ def _allocations(session: Session, deployment_id: str) -> list[dict[str, Any]]:
 
 def _is_up(row: dict[str, Any]) -> bool:
     """Return whether a service is up or has ended. Release 0.1 does not send `up_at`; there, running counts as up."""
-    return bool(row["status"] not in ("running", "pending") or row.get("up_at", True) is not None)
+    if row.get("restart_why"):  # its facts may still be those of the attempt before
+        return False
+    return row["status"] != "pending" and (row["status"] != "running" or row.get("up_at", True) is not None)
 
 
 def _given_up(row: dict[str, Any]) -> bool:
-    return bool(row["status"] == "failed" or row.get("early_ends", 0) >= EARLY_ENDS_MAX)
+    return bool(
+        (row["status"] == "failed" and not row.get("restart_why"))
+        or row.get("early_ends", 0) >= EARLY_ENDS_MAX
+    )

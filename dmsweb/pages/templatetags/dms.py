@@ -22,6 +22,7 @@ from deployments.selectors import lacks_on
 from dmsweb.pages.rules import left as bar_left
 from node.actors import invocation
 from node.capability.rules.money import Total, money_or_none
+from node.machine.rules.instances import public_id
 from node.machine.rules.quantities import show_bytes
 from node.pages.panel import place_of
 from node.pages.rules.formats import cores, gib, short, since, span
@@ -307,7 +308,10 @@ def amount(of: Any) -> SafeString:
     return format_html('<span title="{}">{}</span>', exact, " · ".join(parts))
 
 
+register.filter("allocation_id", public_id)
+
+
 @register.filter
 def allocation_name(key: str) -> str:
     """Return the part `node.allocation` of a full allocation id."""
-    return key.partition("_")[2] or key
+    return public_id(key).partition("_")[2] or key

@@ -13,6 +13,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from node.actors.registry import Call
 from node.machine.rules.hardware import HardwareFacts, Usage
+from node.machine.rules.instances import public_id
 from node.machine.rules.ledger import Headroom, not_onboarded
 from node.machine.rules.onboarding import Limits, Offer, decide, read_offer, refused
 from node.machine.rules.quantities import show_bytes, show_cores
@@ -98,14 +99,14 @@ def offboard(call: Call) -> None:
             raise Refusal(
                 "work_is_running",
                 f"{len(lines)} allocations hold resources of this machine: "
-                + ", ".join(line.allocation_id for line in lines[:20]),
+                + ", ".join(public_id(line.allocation_id) for line in lines[:20]),
                 status=409,
                 hint="shut their deployments down first",
                 reasons=tuple(
                     Reason(
                         "running",
-                        f"{line.allocation_id} is {line.state}",
-                        line.allocation_id,
+                        f"{public_id(line.allocation_id)} is {line.state}",
+                        public_id(line.allocation_id),
                         hint=f"{DMS} shutdown {line.deployment_id}",
                     )
                     for line in lines

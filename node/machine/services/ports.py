@@ -15,6 +15,7 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
+from node.machine.rules.instances import public_id
 from node.machine.rules.ports import LOOPBACK, PortRange, PortRanges, draw, port_at, static_reasons
 from node.models import Node, Peer, PortReservation, Reservation
 from node.outside import OUTSIDE
@@ -189,7 +190,7 @@ class PortAllocator:
         if row is not None:
             if not ports_visible_to(asker).filter(pk=row.pk).exists():
                 return ""
-            deployment, _, name = row.allocation_id.partition("_")
+            deployment, _, name = public_id(row.allocation_id).partition("_")
             return f"allocation {name} of deployment {deployment[:DEPLOYMENT_SHOWN]}" if name else "a bid"
         if not self._own or not is_here(self.node.pk):
             return ""

@@ -1,0 +1,286 @@
+"""After a move, an allocation's id means the new instance everywhere, and the old one is there on request."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import click
+import pytest
+from django.conf import settings
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.logs.frames import TEXT
+from deployments.metrics import of_deployments
+from deployments.models import Allocation, AllocationTombstone, Deployment, Version
+from deployments.open.services import Ticket, open_refused, ticket_now
+from deployments.outside import OUTSIDE
+from deployments.removal import take_away
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment import control, lists, logs, show, stats, waiting
+from node.volume.services import volume_mounted
+from tests.support.rows import instance_row
+from tests.unit.deployments import world
+from tests.unit.dmsweb.elsewhere import Spread
+from tests.unit.dmsweb.moved import Moved, move
+from workers.log import source
+
+# A request that names the allocation, for each behavior that answers with its id.
+ASKED: dict[str, dict[str, Any]] = {
+    "/dms/node/container/list": {},
+    "/dms/node/allocations/list": {},
+    "/dms/node/deployment/info": {"ID": "shop", "IncludeUsage": True},
+    "/dms/node/deployment/status": {"ID": "shop", "IncludeUsage": True},
+    "/dms/node/deployment/manifest": {"ID": "shop"},
+    "/dms/node/deployment/open": {"EnsembleID": "shop", "Port": 80},
+    "/dms/node/allocation/exec": {"EnsembleID": "shop", "Command": ["ls"]},
+    "/dms/node/allocation/stats": {"EnsembleID": "shop"},
+    "/dms/node/volume/list": {},
+    "/dms/node/volume/info": {"Name": "data"},
+    "/dms/node/allocation/restart": {"ID": "shop"},
+    "/dms/node/allocation/stop": {"ID": "shop"},
+}
+
+
+@pytest.fixture
+def moved(people: Any, monkeypatch: pytest.MonkeyPatch) -> Moved:
+    """The moved service. Each further machine answers for a log with its name and the attempt that it was asked for."""
+    monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
+
+    def log_of(
+        row: Allocation, query: Any, stopped: Any, *, what: str = "", tell: Any = None
+    ) -> Iterator[bytes]:
+        number = query.attempt or row.attempt
+        yield {"attempts": b"[]", "write": b""}.get(what, f"{row.node.name} attempt {number}\n".encode())
+
+    monkeypatch.setattr(source, "log_of", log_of)
+    monkeypatch.setattr(OUTSIDE, "logs", source.AllocationLogs())
+    made = move(people)
+    owner, now = people.identity("bob"), timezone.now()
+    volume_mounted(made.new.node, owner=owner, folder="f", name="data", now=now, allocation_id=made.new.pk)
+    return made
+
+
+@pytest.fixture
+def dms(people: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Any:
+    """Return a function that runs a command of bob against this process, and returns what it prints."""
+    client = people.client("bob")
+
+    def send(method: str, path: str, **asked: Any) -> Any:
+        answer = getattr(client, method)(f"/api/v1{path}", **asked)
+        assert answer.status_code == 200, answer.content
+        return answer
+
+    def call(_: Session, path: str, payload: Any, **options: Any) -> Any:
+        return send("post", path, data=payload, content_type="application/json").json()
+
+    monkeypatch.setattr(Session, "call", call)
+    monkeypatch.setattr(Session, "get", lambda _, path, **asked: send("get", path, data=asked).json())
+    monkeypatch.setattr(
+        Session, "log", lambda _, path, **asked: [(TEXT, send("get", path, data=asked).content)]
+    )
+
+    def run(command: click.Command, *words: str, code: int | None = None) -> str:
+        assert command.main(words, standalone_mode=False) == code
+        return "".join(capsys.readouterr())
+
+    return run
+
+
+def keys_in(answer: object) -> list[str]:
+    """Return the keys of later instances that an answer shows outside the members that are meant for them."""
+    text = answer.decode() if isinstance(answer, bytes) else json.dumps(answer)
+    return re.findall(r".{0,80}web~2", re.sub(r'("instance": |data-instance=)"[^"]*"', "", text))
+
+
+def test_no_list_of_the_api_shows_the_key_of_an_instance(moved: Moved) -> None:
+    moved.call("/dms/node/allocation/exec", EnsembleID="shop", Command=["ls"])
+    paths = json.loads((settings.BASE_DIR / "docs/openapi.json").read_text())["paths"]
+    alice, naming = moved.people.client("alice"), set()
+    for path in (path for path, methods in paths.items() if "get" in methods and "{" not in path):
+        answer = alice.get(path)
+        if answer.status_code == 200 and answer["Content-Type"] == "application/json":
+            assert not keys_in(answer.json()), path
+            naming |= {path.split("/")[3]} if moved.id in answer.content.decode() else set()
+    assert naming >= {"allocations", "events", "exec-sessions", "reservations", "ports"}
+
+
+def test_behaviors_answer_with_the_id(moved: Moved) -> None:
+    for path, asked in ASKED.items():
+        answer = moved.call(path, **asked)
+        assert moved.id in json.dumps(answer) and not keys_in(answer), path
+    assert Allocation.objects.get(pk=moved.new.pk).desired == "stop"
+
+
+def test_the_id_reaches_the_new_instance(moved: Moved) -> None:
+    row = moved.get(f"/allocations/{moved.id}/")
+    assert (row["id"], row["instance"], row["replaces"]) == (moved.id, f"{moved.id}~2", f"{moved.id}~1")
+    assert (row["node"], row["desired"], row["version"]) == (moved.new.node.name, "run", 1)
+    assert [one["number"] for one in moved.get(f"/allocations/{moved.id}/attempts/")["items"]] == [2]
+    assert [one["ram_used_bytes"] for one in moved.get(f"/allocations/{moved.id}/samples/")["items"]] == [
+        2 << 20
+    ]
+    assert moved.get(f"/reservations/{moved.id}/")["node"] == moved.new.node.name
+    assert moved.get("/ports/", allocation_id=moved.id)["total"] == 1
+    assert moved.call("/dms/node/allocation/inbox/health", Epoch=0, AllocName=moved.id)["OK"]
+    assert moved.post(f"/allocations/{moved.id}/restart/").json()["restart_why"]
+
+
+def test_the_timeline_of_an_allocation_has_the_lines_of_all_its_instances(moved: Moved) -> None:
+    def starts(key: str) -> list[str]:
+        lines = moved.get("/events/", allocation=key, ordering="id")["items"]
+        return [line["text"] for line in lines if "started" in line["text"]]
+
+    assert starts(moved.id) == ["here.web started", "here.web started (attempt 2)"]
+    assert starts(f"{moved.id}~1") == ["here.web started"]
+
+
+def test_lists_have_replaced_instances_only_on_request(moved: Moved) -> None:
+    assert [row["current"] for row in moved.get("/allocations/")["items"]] == [True]
+    assert [row["current"] for row in moved.get("/allocations/", replaced="true")["items"]] == [True, False]
+    assert moved.people.client("bob").get("/api/v1/allocations/?replaced=perhaps").status_code == 400
+    for asked, count in (({}, 1), ({"IncludeReplaced": True}, 2)):
+        assert len(moved.call("/dms/node/deployment/info", ID="shop", **asked)["Allocations"]) == count
+    assert moved.call("/dms/node/allocation/stats", EnsembleID="shop")["Total"] == 1
+    counted = [one for metric in of_deployments(moved.old.node) for one in metric.samples]
+    assert "dms_allocations" not in {one.name for one in counted}
+    (row,) = moved.people.client("bob").get("/deployments/").context["listing"].rows
+    assert (row.allocations, row.places) == (1, (moved.new.node.name,))
+    admin = moved.people.client("alice")
+    for asked_for, count in (("", 1), ("?instances=replaced", 1), ("?instances=all", 2)):
+        assert admin.get(f"/admin/deployments/allocation/{asked_for}").context["cl"].result_count == count
+
+
+def test_a_replaced_instance_can_be_read_by_the_same_rights(moved: Moved) -> None:
+    path = f"/allocations/{moved.id}~1/"
+    assert (moved.get(path)["node"], moved.get(path)["current"]) == (moved.old.node.name, False)
+    assert [one["cause"] for one in moved.get(f"{path}attempts/")["items"]] == ["node_lost"]
+    assert [one["ram_used_bytes"] for one in moved.get(f"{path}samples/")["items"]] == [1 << 20]
+    answer = moved.call("/dms/node/allocation/stats", EnsembleID="shop", AllocationName="web~1", Step=60)
+    assert [one["node"] for one in answer["Allocations"]] == [moved.old.node.name]
+    for below in ("", "attempts/", "samples/", "logs/"):
+        assert moved.people.client("charlie").get(f"/api/v1{path}{below}").status_code == 404
+    for unknown in ("~", "~0", "~3", "~x", "~1~1", f"~{'9' * 60_000}"):
+        assert moved.people.client("bob").get(f"/api/v1/allocations/{moved.id}{unknown}/").status_code == 404
+
+
+@pytest.mark.parametrize("verb", ["stop", "restart"])
+def test_a_replaced_instance_takes_no_wish(moved: Moved, verb: str) -> None:
+    answer = moved.post(f"/allocations/{moved.id}~1/{verb}/")
+    assert (answer.status_code, answer.json()["hint"]) == (409, "name it without ~1")
+    with pytest.raises(Refusal, match="serves now"):
+        moved.call("/dms/node/allocation/inbox/start", Epoch=0, AllocName=f"{moved.id}~1")
+    assert not Allocation.objects.get(pk=moved.new.pk).stopping
+
+
+def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: Moved, dms: Any) -> None:
+    first, second = f"{moved.old.node.name} attempt 1\n", f"{moved.new.node.name} attempt 2\n"
+    assert dms(logs.logs, "shop") == dms(logs.logs, "shop", "web", "--attempt", "2") == second
+    for words in (["--previous"], ["--attempt", "1"], ["web~1"]):
+        assert dms(logs.logs, "shop", *words) == first
+    assert (
+        moved.call("/dms/node/deployment/logs", EnsembleID="shop", AllocationName="web~1")["Stdout"] == first
+    )
+
+
+def test_a_ticket_for_a_port_outlasts_the_move(moved: Moved) -> None:
+    bob = moved.people.identity("bob")
+    ticket = ticket_now(Ticket(bob.pk, moved.old.pk, 80, site=False))
+    assert (ticket.allocation, open_refused(bob, ticket)) == (moved.new.pk, None)
+
+
+def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: Any) -> None:
+    for command, words in ((lists.get, ["allocations", "shop"]), (show.show, ["shop"])):
+        assert "web~" not in dms(command, *words)
+        assert re.search(r"web~1 .*failed", dms(command, *words, "--replaced"))
+    assert "2 MiB" in dms(stats.stats, "shop")
+
+
+def test_stop_waits_for_the_end_of_one_allocation(
+    moved: Moved, dms: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(control, "rest", lambda began: world.ended(moved.new, "stopped"))
+    assert dms(control.stop, "shop", "web", "--wait") == f"{moved.id} has ended\n"
+
+
+def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> None:
+    spread = Spread(people)
+    Deployment.objects.update(running_at=timezone.now())
+    assert "back.db is to be restarted once lab answers again" in dms(control.restart, "wide", "db")
+    told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
+    assert "still running after 0 s" in told and "is to be stopped once lab answers again" in told
+    page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/").content.decode()
+    assert "to be stopped: asked for by bob" in page
+
+
+def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved, dms: Any) -> None:
+    Allocation.objects.filter(pk=moved.new.pk).update(up_at=timezone.now())
+    assert "timed_out" not in waiting.wait_for(Session(), moved.deployment.pk, 0)
+    dms(control.restart, "shop")
+    assert waiting.wait_for(Session(), moved.deployment.pk, 0)["timed_out"]
+
+
+def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> None:
+    alice, key = moved.people.client("alice"), moved.deployment.pk
+    page = alice.get(f"/deployments/{key}/").content.decode()
+    fold = page.partition('id="replaced"')[2].partition("</details>")[0]
+    for words in ("here.web~1", moved.old.node.name, "is lost", f"/api/v1/allocations/{moved.id}~1/logs/"):
+        assert words in fold
+    assert f'<option value="{moved.id}" ' in page
+    for path in ("/", f"/deployments/{key}/", f"/nodes/{moved.new.node_id}/", "/volumes/", "/jobs/"):
+        answer = alice.get(path)
+        assert (answer.status_code, keys_in(answer.content)) == (200, []), path
+
+
+def test_an_instance_that_stands_by_says_what_it_waits_for(people: Any, dms: Any) -> None:
+    deployment = people.deploy(status="Provisioning")
+    instance_row(deployment, people.node, desired="standby", prepared_at=timezone.now())
+    page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
+    for text in (page, dms(show.show, "of-bob")):
+        assert "standby" in text and "prepared; it starts when what it replaces has ended" in text
+    assert "standby" in dms(lists.get, "allocations")
+
+
+def test_the_info_of_many_versions_asks_as_many_queries_as_that_of_one(moved: Moved) -> None:
+    def queries() -> int:
+        with CaptureQueriesContext(connection) as asked:
+            moved.call("/dms/node/deployment/info", ID="shop", IncludeReplaced=True)
+            moved.get("/allocations/", replaced="true")
+        return len(asked)
+
+    queries()
+    few = queries()
+    for number in range(2, 6):
+        moved.deployment.version = Version.objects.create(
+            deployment=moved.deployment, number=number, ensemble={}
+        )
+        instance_row(moved.deployment, moved.new.node, f"here.a{number}", current=False, replaces=moved.old)
+    assert queries() == few
+
+
+def test_deleting_takes_all_versions_and_instances_and_leaves_a_tombstone_of_each(moved: Moved) -> None:
+    moved.call("/dms/node/deployment/shutdown", ID="shop")
+    deployment_advance(moved.deployment.pk)
+    world.ended(moved.new, "stopped")
+    assert deployment_advance(moved.deployment.pk) == "Completed"
+    Version.objects.create(deployment=moved.deployment, number=2, ensemble={})
+    # More than the database deletes with one statement, each after the one that it replaces.
+    before = moved.new
+    for number in range(120):
+        before = instance_row(
+            moved.deployment, moved.new.node, f"here.z{number}", current=False, attempt=2, replaces=before
+        )
+    moved.call("/dms/node/deployment/delete", ID="shop")
+    assert take_away(lambda key: None) == 1
+    connection.check_constraints()
+    assert not (Deployment.objects.exists() or Version.objects.exists() or Allocation.objects.exists())
+    assert dict(AllocationTombstone.objects.values_list("allocation_id", "node_name")) == {
+        moved.id: moved.new.node.name,
+        f"{moved.id}~1": moved.old.node.name,
+    }
