@@ -18,7 +18,7 @@ from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Waiting, Won
 from deployments.engine.observe import observe
 from deployments.engine.plan import OnAllocations
-from deployments.engine.reconcile import reconcile
+from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.models import Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
@@ -26,8 +26,6 @@ from node.logger.rules.context import about
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE
 from node.wake import wake
-
-STEPS_MAX = 32
 
 
 @about("deployment")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
@@ -10,8 +10,6 @@ from deployments.engine import plan
 from deployments.engine.facts import Facts, Instance, Part, Waiting
 from deployments.remote.rules.parts import begins, state_when_told
 from deployments.rules.states import AllocationStatus, Desired, PartState, written_off
-
-Change = Callable[[Instance], Instance]
 
 
 def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
@@ -24,9 +22,9 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
         case plan.Release():
             part = facts.parts[action.site]
             ending = replace(
-                part, state=PartState.REVERTING, generation=part.generation + 1, stop_asked_at=now, tries=0
+                part, state=PartState.REVERTING, generation=part.generation + 1, stop_asked_at=now
             )
-            return _with_parts(facts, [ending])
+            return _with_parts(facts, [replace(ending, tries=max(1, part.tries) if part.lost_at else 0)])
         case plan.Fail():
             failure = action.reason
             return replace(facts, desired=Desired.STOP, failure=failure, reason=failure, reasons=action.lines)
@@ -42,16 +40,17 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
 
 
 def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
-    keys = action.keys
+    keys, before = action.keys, set()
     if isinstance(action, plan.Discard):
         left = tuple(one for one in facts.instances if one.key not in keys)
         return _told(replace(facts, instances=left), action, now)
     if isinstance(action, plan.SwitchOver):
-        names = {one.name for one in action.instances}
-        facts = _changed(
-            facts, lambda one: _replaced(one) if one.name in names and one.key not in keys else one
-        )
-    facts = _changed(facts, lambda one: _change(facts, one, action) if one.key in keys else one)
+        before = {one.key for new in action.instances if (one := facts.current.get(new.name))} - keys
+    instances = tuple(
+        _change(facts, one, action) if one.key in keys else _replaced(one) if one.key in before else one
+        for one in facts.instances
+    )
+    facts = replace(facts, instances=instances)
     return facts if isinstance(action, plan.Start | plan.WriteOff) else _told(facts, action, now)
 
 
@@ -63,7 +62,8 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
         case plan.Prepare():
             return replace(one, desired=Desired.STANDBY)
         case plan.SwitchOver():
-            return replace(one, desired=Desired.RUN, current=True)
+            attempt = max(one.attempt, facts.current.get(one.name, one).attempt)
+            return replace(one, desired=Desired.RUN, current=True, attempt=attempt)
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():
@@ -87,22 +87,20 @@ def _replaced(one: Instance) -> Instance:
     return replace(one, desired=Desired.RETIRE, current=False)
 
 
-def _changed(facts: Facts, change: Change) -> Facts:
-    return replace(facts, instances=tuple(map(change, facts.instances)))
-
-
 def _told(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
     """Return the facts with the next generation of each part that the action concerns."""
-    desired = wish_of(action)
-    parts = []
-    for site in {one.site for one in action.instances} - {""}:
-        part = facts.parts[site]
-        if begins(part.state, desired):
-            part = replace(part, heard_at=now, lost_at=None, stop_asked_at=None, tries=0)
-        parts.append(
-            replace(part, generation=part.generation + 1, state=state_when_told(part.state, desired))
-        )
-    return _with_parts(facts, parts)
+    sites = {one.site for one in action.instances} - {""}
+    return _with_parts(facts, [told(facts.parts[site], wish_of(action), now) for site in sorted(sites)])
+
+
+def told(part: Part, desired: Desired, now: datetime) -> Part:
+    """Return a part once the wish for some of its instances has become `desired`."""
+    if begins(part.state, desired):
+        part = replace(part, heard_at=now, lost_at=None, stop_asked_at=None, tries=0)
+        part = replace(part, refusal="", refusal_lines=(), abandoned="")
+    part = replace(part, generation=part.generation + 1, state=state_when_told(part.state, desired))
+    let_go = part.whole and part.state is PartState.ENDED
+    return replace(part, observed_generation=part.generation) if let_go else part
 
 
 def wish_of(action: plan.OnInstances) -> Desired:

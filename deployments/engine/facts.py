@@ -85,6 +85,11 @@ class Instance:
         return (self.live and self.desired in WANTED) or self.resuming
 
     @property
+    def new(self) -> bool:
+        """Whether it has yet to be told to run."""
+        return self.desired in (Desired.HOLD, Desired.STANDBY)
+
+    @property
     def retired(self) -> bool:
         """Whether it will never run again, once it has stopped."""
         return self.desired is Desired.RETIRE
@@ -253,6 +258,12 @@ class Facts:
         }
         return tuple(name for name in self.version if name not in placed)
 
+    @cached_property
+    def unprepared(self) -> frozenset[str]:
+        """The ensemble nodes with an allocation that is missing, or whose new instance is not prepared."""
+        new = (one for one in self.instances if one.new and not self.outdated(one))
+        return frozenset((*self.nodes_of(self.missing), *(one.node for one in new if not self.prepared(one))))
+
     def outdated(self, instance: Instance) -> bool:
         """Say whether the wanted version has something else, or nothing, under the name of an instance."""
         wanted = self.version.get(instance.name)
@@ -261,6 +272,15 @@ class Facts:
     def confirmed(self, instance: Instance) -> bool:
         """Say whether the site of an instance knows its wish."""
         return not instance.site or self.parts[instance.site].observed_generation >= instance.generation
+
+    def whole(self, instance: Instance) -> bool:
+        """Say whether an instance is on a site that cannot change a part."""
+        return bool(instance.site) and self.parts[instance.site].whole
+
+    def prepared(self, instance: Instance) -> bool:
+        """Say whether only its start remains. A site that cannot change a part gives just its commit beforehand."""
+        standing_by = instance.live and instance.desired is Desired.STANDBY
+        return standing_by and (instance.prepared or self.whole(instance))
 
     def nodes_of(self, names: tuple[str, ...]) -> tuple[str, ...]:
         """Return the ensemble nodes of these allocations."""

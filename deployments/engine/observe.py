@@ -5,7 +5,7 @@ Each start of an instance leads here, so the usual case costs one query. The oth
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
@@ -65,7 +65,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         desired=Desired(deployment.desired),
         failure=deployment.failure,
         version=wanted_in(deployment.version_id),
-        instances=tuple(_as_known_there(one, parts) for one in instances) if parts else instances,
+        instances=instances,
         parts=parts,
         job=_job(deployment) if deployment.site else None,
         predecessors=predecessors_of(deployment),
@@ -150,12 +150,6 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         and key != host_node().pk,  # a host node that starts stops its instances itself
         reclaimed=bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did),
     )
-
-
-def _as_known_there(instance: Instance, parts: Mapping[str, Part]) -> Instance:
-    """A site that cannot change a part cannot prepare one either: its commit is all that it gives beforehand."""
-    whole = instance.site and parts[instance.site].whole
-    return replace(instance, prepared=instance.desired is Desired.STANDBY) if whole else instance
 
 
 def _unready(instance: Instance) -> bool:

@@ -18,6 +18,8 @@ from deployments.engine.rules.status import with_status
 from deployments.rules.states import Desired
 
 Rule = Callable[[Facts, datetime], Iterable[Action]]
+# Without new input, a plan is empty long before so many steps.
+STEPS_MAX: Final = 32
 
 WHILE_RUNNING: Final[tuple[Rule, ...]] = (
     # What is known to be over?

@@ -18,7 +18,7 @@ def lift_leases(facts: Facts, now: datetime) -> Iterator[Action]:
         return
     leased = [one for one in facts.active if one.site and one.leased and one.desired is Desired.RUN]
     # A site that cannot change a part has one lease for all of it.
-    bound = {one.site for one in leased if facts.parts[one.site].whole and redeploys(facts, one)}
+    bound = {one.site for one in leased if facts.whole(one) and redeploys(facts, one)}
     staying = (one for one in leased if one.site not in bound and not redeploys(facts, one))
     if started := tuple(one for one in staying if facts.confirmed(one)):
         yield LiftLease("they have started, and do not move if their site is lost", started)

@@ -86,7 +86,7 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
             return "it has to be prepared while the former version runs"
         if homes.get(one.node, one.machine) != one.machine:
             return f"the rest of {one.node} has moved"
-        if one.site and facts.parts[one.site].whole and one.site not in running:
+        if facts.whole(one) and one.site not in running:
             return f"{facts.parts[one.site].name} runs an earlier release, which has let its part go"
         return ""
 
@@ -94,21 +94,28 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Retire what the wanted version does not have. What works stays until its successor is prepared."""
+    """Retire what the wanted version does not have. What works stays until its successor is prepared.
+
+    The allocations of an ensemble node change together. The successor of one that is dropped is the whole version.
+    """
     if facts.job is not None:
         return
-    successors = [one for one in facts.instances if not one.current and not one.retired]
-    taking_over = {one.name for one in successors if one.live and one.prepared and not facts.outdated(one)}
+    successors = {one.name for one in facts.active if one.new}
 
     def why(one: Instance) -> str:
-        if one.name not in facts.version:
-            return "the new version does not have it"
-        if one.current:
-            return "its successor is prepared" if one.name in taking_over and one.active else ""
-        before = facts.current.get(one.name)
-        if facts.outdated(one) or (before and not before.retired and not facts.outdated(before)):
+        before = facts.current.get(one.name, one)
+        if one.new and facts.outdated(one):
             return "the deployment has another version by now"
-        return "it could not be prepared" if not one.live and before and before.retired else ""
+        if not one.current and not before.retired:
+            if before.desired is Desired.STOP:
+                return "somebody has stopped what it replaces"
+            return "" if facts.outdated(before) else "the deployment has another version by now"
+        if not one.current:
+            return "" if one.live else "it could not be prepared"
+        if (wanted := facts.version.get(one.name)) is None:
+            return "" if one.active and facts.unprepared else "the new version does not have it"
+        replaced = one.active and facts.outdated(one) and one.name in successors
+        return "its successor is prepared" if replaced and wanted.node not in facts.unprepared else ""
 
     for text, instances in grouped((one for one in facts.instances if not one.retired), why).items():
         if text:

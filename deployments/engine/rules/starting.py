@@ -20,31 +20,37 @@ def resume(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let new instances run once nothing that they replace can run. Until then they stand by."""
-    new = [one for one in facts.active if one.desired is not Desired.RUN]
+    new = [one for one in facts.active if one.new]
     if not new or facts.job is not None:
         return  # a provider does so when its orchestrator says it
     if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
         new = [one for one in new if one.desired is not Desired.HOLD]
-    keys = {one.key for one in new}
-    taken = {one.name for one in facts.instances if (one.live or one.active) and one.key not in keys}
-    # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
-    taken |= {one.name for one in new if one.desired is Desired.STANDBY and not one.prepared}
-    waiting = grouped(new, lambda one: bool(facts.predecessors) or one.name in taken)
-    if free := waiting.get(False):
+    waiting = _waiting(facts, new)
+    if free := tuple(one for one in new if one.node not in waiting):
         yield SwitchOver("their room is committed, and nothing is in their way", free)
-    if held := tuple(one for one in waiting.get(True, ()) if one.desired is Desired.HOLD):
+    if held := tuple(one for one in new if one.node in waiting and one.desired is Desired.HOLD):
         yield Prepare("what they replace still runs", held)
-    prepared = not facts.missing and all(one.prepared for one in facts.active)
-    if prepared and any(not one.stopping for one in facts.predecessors):
-        whole = ", ".join(
-            sorted({facts.parts[one.site].name for one in facts.active if _unpreparable(facts, one)})
-        )
+    if not facts.unprepared and any(not one.stopping for one in facts.predecessors):
+        whole = ", ".join(sorted({facts.parts[one.site].name for one in facts.active if facts.whole(one)}))
         first = f"the replacement is stop-first: {whole} runs an earlier release, which prepares nothing"
         yield StopPredecessors(first if whole else "its successor is prepared")
 
 
-def _unpreparable(facts: Facts, one: Instance) -> bool:
-    return bool(one.site) and facts.parts[one.site].whole
+def _waiting(facts: Facts, new: list[Instance]) -> set[str]:
+    """Return the ensemble nodes whose new instances cannot run yet. Those of one node may depend on each other."""
+    if facts.predecessors:
+        return {one.node for one in new}
+    taken = {one.name for one in facts.instances if not one.new and (one.live or one.active)}
+    # An allocation that the version adds may be another name for one that it drops.
+    renaming = not taken <= facts.version.keys()
+    return {
+        one.node
+        for one in new
+        if one.name in taken
+        or (renaming and one.current)
+        # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
+        or (one.desired is Desired.STANDBY and not facts.prepared(one))
+    }
 
 
 def start(facts: Facts, now: datetime) -> Iterator[Action]:

@@ -75,6 +75,8 @@ def _placing(facts: Facts) -> Standing | None:
     if not facts.launching or any(one.active or facts.job is None for one in earlier):
         nodes = dict.fromkeys((*facts.nodes_of(facts.missing), *(one.node for one in held)))
         return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
+    if facts.status is Status.PROVISIONING and not facts.missing:
+        return None  # its instances have stood by, so it does not go back to Committing
     if isinstance(facts.bidding, Won):
         machines = {one.name for one in facts.bidding.machines.values()}
     elif held or unsure:
@@ -88,7 +90,8 @@ def _placed(facts: Facts, now: datetime) -> Standing:
     """Return the status once everything has a place."""
     restless, trouble = facts.trouble.restless, facts.trouble.text
     if facts.launching or facts.status is Status.UPDATING:
-        if _starting(facts, now):
+        # Programs see Provisioning even if the first report says that everything runs.
+        if facts.status is Status.COMMITTING or _starting(facts, now):
             again = facts.status in TERMINAL
             status = Status.PROVISIONING if facts.launching else Status.UPDATING
             return Standing(status, "starting again" if again else "provisioning")
@@ -107,7 +110,9 @@ def _placed(facts: Facts, now: datetime) -> Standing:
 def _starting(facts: Facts, now: datetime) -> bool:
     """Say whether an instance has yet to get ready."""
     tolerated = facts.unwaited.kept if now > facts.deadline_at else facts.unwaited.unhealthy
-    if any(one.retired or (not one.ready and one.name not in tolerated) for one in facts.live):
+    # After a failed preparation, the other new instances may stand by until there is another version.
+    awaited_ones = (one for one in facts.live if not one.new) if _unprepared(facts) else facts.live
+    if any(one.retired or (not one.ready and one.name not in tolerated) for one in awaited_ones):
         return True
     # The lease of a site that has not reported lately may be over.
     lately = now - timedelta(seconds=NUMBERS.job_lease_s / 2)

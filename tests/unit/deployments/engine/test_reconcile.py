@@ -1,0 +1,124 @@
+"""Single decisions of `reconcile`, from facts that are written out. `any_order` tries them in every order."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from uuid import UUID
+
+from deployments.engine.facts import Facts, Instance, Job, Machine, Part, Predecessor
+from deployments.engine.reconcile import reconcile
+from deployments.rules.states import AllocationStatus, Desired, PartState, Status
+from tests.unit.deployments.engine.any_order.network import NODES, wanted
+
+NOW = datetime(2030, 1, 1, tzinfo=UTC)
+HERE = Machine(id=UUID(int=1), name="here")
+THERE = Machine(id=UUID(int=2), name="there", site="did:there")
+PART = Part(site=THERE.site, name="there", state=PartState.ALLOCATED, heard_at=NOW)
+LAUNCH: dict[str, Any] = {"running_at": None, "status": Status.PROVISIONING}
+
+
+def running(name: str, image: str = "1", **changes: Any) -> Instance:
+    one = Instance(
+        key=f"{name}:{image}",
+        name=name,
+        node=NODES[name],
+        machine=HERE,
+        round=1,
+        hash=f"{name}:{image}",
+        level=int(name == "web"),
+        desired=Desired.RUN,
+        status=AllocationStatus.RUNNING,
+        attempt=1,
+        begun=True,
+    )
+    return replace(one, **changes)
+
+
+def new(name: str, image: str = "2", **changes: Any) -> Instance:
+    """Return an instance that stands by for another one."""
+    waits = {"desired": Desired.STANDBY, "status": AllocationStatus.PENDING, "begun": False, "current": False}
+    return running(name, image, **waits | changes)
+
+
+def facts(version: str, *instances: Instance, **changes: Any) -> Facts:
+    """Return a Running deployment. `version` names each allocation with its image, as in `db:1 web:2`."""
+    images = dict(one.split(":") for one in version.split())
+    usual = Facts(
+        id="shop",
+        version={name: wanted(name, image=image) for name, image in images.items()},
+        instances=instances,
+        parts={PART.site: PART} if any(one.site for one in instances) else {},
+        status=Status.RUNNING,
+        changed_at=NOW,
+        begun_at=NOW,
+        deadline_at=NOW + timedelta(minutes=10),
+        running_at=NOW,
+        round=1,
+    )
+    return replace(usual, **changes)
+
+
+def actions(given: Facts) -> list[str]:
+    return [f"{action.verb} {action.subject}".strip() for action in reconcile(given, NOW).actions]
+
+
+def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
+    assert actions(facts("mail:2 db:1", running("mail"), running("db"))) == ["ask for bids for mail"]
+    assert actions(facts("mail:2", running("mail"), new("mail"))) == []
+    assert actions(facts("mail:2", running("mail"), new("mail", prepared=True))) == ["retire post.mail"]
+
+
+def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
+    assert actions(facts("cache:2", running("mail"))) == ["ask for bids for cache"]
+    held = new("cache", current=True, desired=Desired.HOLD)
+    assert actions(facts("cache:2", running("mail"), held)) == ["prepare memory.cache"]
+    prepared = new("cache", current=True, prepared=True)
+    assert actions(facts("cache:2", running("mail"), prepared)) == ["retire post.mail"]
+
+
+def test_an_ensemble_node_keeps_its_former_version_if_one_successor_cannot_be_prepared() -> None:
+    failed = new("db", status=AllocationStatus.FAILED, cause="image_missing")
+    given = facts("db:2 web:2", running("db"), failed, running("web"), new("web", prepared=True))
+    plan = reconcile(replace(given, status=Status.UPDATING), NOW)
+    assert (plan.actions, plan.expected.status) == ((), Status.RUNNING)
+    assert "its former version keeps running" in reconcile(plan.expected, NOW).expected.reason
+
+
+def test_a_successor_does_not_start_before_the_successor_of_its_dependency() -> None:
+    stopping = running("db", desired=Desired.RETIRE)
+    stopped = running("web", desired=Desired.RETIRE, status=AllocationStatus.TERMINATED)
+    given = facts("db:2 web:2", stopping, new("db", prepared=True), stopped, new("web", prepared=True))
+    assert actions(given) == []
+
+
+def test_a_successor_does_not_start_what_somebody_has_stopped() -> None:
+    stopped = running("mail", desired=Desired.STOP, status=AllocationStatus.TERMINATED)
+    plan = reconcile(facts("mail:2 db:1", stopped, new("mail", prepared=True), running("db")), NOW)
+    assert [one.name for one in plan.expected.active] == ["db"]
+
+
+def test_the_plan_foresees_that_a_whole_part_is_prepared_with_its_commit() -> None:
+    held = new("mail", machine=THERE, desired=Desired.HOLD, current=True)
+    parts = {PART.site: replace(PART, whole=True, state=PartState.COMMITTED)}
+    given = facts("mail:2", held, parts=parts, predecessors=(Predecessor(id="old", name="shop"),), **LAUNCH)
+    assert actions(reconcile(given, NOW).expected) == ["stop the former version"]
+
+
+def test_a_launch_that_has_stood_by_does_not_go_back_to_committing() -> None:
+    given = facts("mail:2", new("mail", machine=THERE, prepared=True, current=True), **LAUNCH)
+    assert actions(given) == ["switch over to post.mail"]
+    assert reconcile(given, NOW).expected.status is Status.PROVISIONING
+
+
+def test_a_job_that_stands_by_does_not_go_back_to_committing_with_another_instance() -> None:
+    held = new("db", current=True, desired=Desired.HOLD)
+    given = facts("mail:2 db:2", new("mail", current=True), held, job=Job(confirmed_at=NOW), **LAUNCH)
+    assert reconcile(given, NOW).expected.status is Status.PROVISIONING
+
+
+def test_programs_see_provisioning_even_if_the_first_report_says_running() -> None:
+    given = facts("mail:1", running("mail", machine=THERE), running_at=None, status=Status.COMMITTING)
+    first = reconcile(given, NOW).expected
+    assert (first.status, reconcile(first, NOW).expected.status) == (Status.PROVISIONING, Status.RUNNING)
