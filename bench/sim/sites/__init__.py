@@ -1,0 +1,13 @@
+"""Sites in memory, in simulated time. The simulator of failing machines and the engine's property test share them.
+
+Every decision is the product's: `reconcile`, the effects of its actions, and the rules in `deployments.remote.rules`.
+What the product does with a database, workers and sockets is modelled:
+
+    world         sites, nodes, the clock, and messages that are lost, late or repeated
+    deployment    the rows of one deployment at one site, and its step
+    worker        what a node does for an instance
+    orchestrator  a deployment that was submitted: its rounds, and what people wish
+    conversation  its talk with one provider
+    provider      a job: the wanted part, and the reports
+    faults        machines that die, are cut off, and come back
+"""

@@ -1,0 +1,237 @@
+"""An orchestrator's talk with one provider, as `deployments.remote.services` has it."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from bench.sim.sites.provider import EXPIRED, NOT_FOUND, NOT_KEPT, Heard, Report, Request, accept
+from bench.sim.sites.world import BEGIN, Alarm, Site, seconds
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.facts import Instance, Part
+from deployments.remote.rules.believing import Known, believed
+from deployments.remote.rules.leases import Lease, Leased
+from deployments.remote.rules.parts import state_when_confirmed
+from deployments.remote.rules.reports import InstanceReport, Observed
+from deployments.remote.rules.wishes import wish_sent
+from deployments.rules.failures import REFUSED, STOPPED_THERE
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.states import TERMINAL, UNWANTED, WANTED, AllocationStatus, Desired, PartState
+
+if TYPE_CHECKING:
+    from bench.sim.sites.orchestrator import Orchestrated
+
+ENDING = (PartState.REVERTING, PartState.ENDED)
+STARTED = WANTED - {Desired.HOLD}
+
+
+class Conversation:
+    """The row of a part, and the worker that tells its site."""
+
+    def __init__(self, deployment: Orchestrated, site: Site) -> None:
+        self.deployment, self.site, self._world = deployment, site, deployment.world
+        self.epoch = deployment.rows.round
+        self.refused_at = -math.inf
+        self.asking = False
+        self._alarm = Alarm(self._world.loop, self._tell)
+        self._sequence = self._woken_for = 0
+        self._next_at = 0.0
+
+    @property
+    def part(self) -> Part:
+        """The facts of the part."""
+        return self.deployment.rows.parts[self.site.name]
+
+    def store(self, **values: Any) -> None:
+        """Write columns of the part."""
+        self.deployment.store(
+            parts={**self.deployment.rows.parts, self.site.name: replace(self.part, **values)}
+        )
+
+    def wake(self) -> None:
+        """Send the message that is due. A new generation is due at once."""
+        if self._woken_for != self.part.generation:
+            self._woken_for = self.part.generation
+            self._later(0)
+        self._alarm.set(self._next_at)
+
+    def _later(self, pause_s: float) -> None:
+        self._next_at = self._world.loop.now + pause_s
+        self._alarm.set(self._next_at)
+
+    def _instances(self) -> list[Instance]:
+        return [one for one in self.deployment.rows.instances if one.site == self.site.name]
+
+    def _lease(self) -> Lease:
+        live = (one for one in self._instances() if one.live and one.leased)
+        leased = [Leased(self.deployment.wanted[one.key].redeploy, one.desired in STARTED) for one in live]
+        return Lease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
+
+    def _tell(self) -> None:
+        part, home = self.part, self.deployment.site
+        behind = part.observed_generation < part.generation
+        over = part.state is PartState.REFUSED or (part.state is PartState.ENDED and not behind)
+        if self.asking or over or not home.up:
+            return
+        if self._next_at > self._world.loop.now:
+            self._alarm.set(self._next_at)
+            return
+        lease, now = self._lease(), self._world.now
+        lease_s: float | None
+        if part.state in ENDING or (behind and not lease.given_up(now)):
+            wishes, lease_s = self._wishes(), lease.seconds
+        elif part.state in (PartState.WANTED, PartState.ALLOCATING):
+            return
+        else:
+            wishes, lease_s = None, lease.asked(now)
+        nodes = {one.node for one in wishes or ()}
+        asked = Request(
+            deployment=self.deployment.rows.id,
+            epoch=self.epoch,
+            generation=part.generation,
+            wishes=wishes,
+            version={name: one for name, one in self.deployment.rows.version.items() if one.node in nodes},
+            predecessors=tuple(one.rows.id for one in self.deployment.predecessors),
+            lease_s=lease_s,
+        )
+        self.asking = True
+        self._world.ask(
+            home,
+            self.site,
+            lambda: accept(self._world, self.site, asked, home, self._hear),
+            lambda answer: self._answered(asked, part.state, answer),
+        )
+
+    def _wishes(self) -> tuple[Instance, ...]:
+        wishes = []
+        for one in (one for one in self._instances() if not one.retired):
+            desired = wish_sent(one.desired, one.status)
+            if self.site.whole and desired is Desired.STANDBY:
+                desired = Desired.HOLD
+            if not self.site.whole or one.round == self.epoch:
+                wishes.append(replace(one, desired=desired))
+        return tuple(wishes)
+
+    def _answered(self, asked: Request, state: PartState, answer: Report | str | None) -> None:
+        self.asking, self._next_at = False, 0.0
+        same = self.part.generation == asked.generation
+        held = {one.key for one in asked.wishes or () if one.desired is Desired.HOLD}
+        if isinstance(answer, Report):
+            if self.site.whole and asked.wishes is not None:
+                reached = state_when_confirmed(state) if self.part.state is state else self.part.state
+                self.store(observed_generation=asked.generation, state=reached)
+                self.deployment.wake()
+            self._take(answer)
+            if self.part.state in ENDING and same and answer.job.status in TERMINAL:
+                self._ended()
+            elif self.part.state is PartState.REVERTING and same:
+                self._later(1)
+        elif answer == NOT_FOUND and same and self.part.state in ENDING:
+            self._ended()
+        elif answer == NOT_FOUND and same:
+            if asked.wishes is not None:
+                self._gone(self._instances())
+            self._later(NUMBERS.share_poll_s)
+        elif answer in (NOT_KEPT, EXPIRED) and same:
+            self._not_kept(held, answer)
+        else:
+            tries = self.part.tries
+            if answer is None and held and tries + 1 >= NUMBERS.share_commit_tries_max:
+                self._not_kept(held, "not reached")
+            self.store(tries=tries + 1)
+            self._later(
+                same * min(NUMBERS.share_backoff_s * 2 ** min(tries, 20), NUMBERS.share_backoff_max_s)
+            )
+        self._alarm.set(self._next_at)
+
+    def _not_kept(self, held: set[str], why: str) -> None:
+        holding = (one for one in self._instances() if one.key in held and one.desired is Desired.HOLD)
+        self.deployment.write_off(holding, REFUSED)
+        self.store(refusal=why, state=PartState.REFUSED if why == EXPIRED else self.part.state)
+        self.refused_at = self._world.loop.now
+        self._later(1)
+        self.deployment.wake()
+
+    def _ended(self) -> None:
+        self.store(state=PartState.ENDED, observed_generation=self.part.generation, lost_at=None, tries=0)
+        self.deployment.write_off(self._instances(), "stopped")
+        for one in (one for one in self._instances() if one.cause == UNCONFIRMED):
+            self.deployment.change(one.key, cause="stopped")
+        self.deployment.wake()
+
+    def _gone(self, instances: list[Instance]) -> None:
+        for one in (one for one in instances if one.status is AllocationStatus.PENDING):
+            self.deployment.change(one.key, leased=True)
+        self.deployment.write_off((one for one in instances if one.desired in UNWANTED), "stopped")
+        self.deployment.write_off((one for one in instances if one.desired in WANTED), STOPPED_THERE)
+
+    def _hear(self, report: Report) -> Heard:
+        if report.epoch != self.epoch:
+            return Heard(wanted=False)
+        if not (self.site.whole and self.part.state is PartState.WANTED):
+            self._take(report)
+        return Heard(self.part.state not in (*ENDING, PartState.REFUSED), self._lease().seconds)
+
+    def _take(self, report: Report) -> None:
+        if report.sequence > self._sequence:
+            self._sequence, part = report.sequence, self.part
+            if report.generation not in (None, part.observed_generation):
+                state = (
+                    state_when_confirmed(part.state) if report.generation == part.generation else part.state
+                )
+                self.store(observed_generation=report.generation, state=state)
+                self.deployment.wake()
+            self._take_instances(report)
+        part, now = self.part, self._world.now
+        waits = part.observed_generation < part.generation or part.state is PartState.REVERTING
+        self.store(heard_at=now, lost_at=None, tries=0)
+        self._later(0 if waits else seconds(self._lease().asked_next(now)) - self._world.loop.now)
+
+    def _take_instances(self, report: Report) -> None:
+        there = {one.key: one for one in report.instances}
+        absent = []
+        for row in (one for one in self._instances() if one.live or one.cause == UNCONFIRMED):
+            if row.key in there:
+                self._take_instance(row, there[row.key], report)
+            elif report.generation is not None and row.generation <= report.generation:
+                absent.append(row)
+        self._gone(absent)
+
+    def _take_instance(self, row: Instance, one: Instance, report: Report) -> None:
+        columns = ("status", "cause", "attempt", "begun", "prepared")
+        if all(getattr(row, name) == getattr(one, name) for name in columns):
+            return
+        known = Known(
+            desired=row.desired,
+            desired_attempt=row.desired_attempt,
+            confirmed=self.deployment.rows.confirmed(row),
+            status=row.status,
+            attempt=row.attempt,
+            reason=row.cause,
+        )
+        said = InstanceReport(
+            name=one.name,
+            node=one.node,
+            round=None if self.site.whole else one.round,
+            observed=Observed(
+                status=one.status,
+                reason=one.cause,
+                attempt=one.attempt,
+                execution_id="begun" * one.begun,
+                prepared_at=BEGIN if one.prepared else None,
+            ),
+            given_back="given back" if one.retired and not self.site.whole else "",
+        )
+        if (new := believed(known, said, report.job, self._world.now)) is not None:
+            self.deployment.change(
+                row.key,
+                status=AllocationStatus(new.status),
+                cause=new.reason,
+                detail=new.detail,
+                attempt=new.attempt,
+                begun=bool(new.execution_id),
+                prepared=new.prepared_at is not None,
+                desired_attempt=0 if new.ended else row.desired_attempt,
+            )
+            self.deployment.wake()

@@ -1,0 +1,157 @@
+"""The rows of one deployment at one site, and its step: observe, reconcile, apply."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+from bench.sim.sites.worker import Worker
+from bench.sim.sites.world import Alarm, Site, World
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.effects import after
+from deployments.engine.facts import Bidding, Facts, Instance, Predecessor, Waiting
+from deployments.engine.plan import Action, Plan, WriteOff
+from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.rules.failures import ENDED_THERE
+from deployments.rules.states import Desired, Status
+
+WAKE_S = 0.05
+
+
+class Deployment:
+    """What an orchestrator and a provider have in common. `rows` also has the instances that were replaced."""
+
+    def __init__(self, world: World, site: Site, rows: Facts) -> None:
+        self.world, self.site, self.rows = world, site, rows
+        self.predecessors: list[Deployment] = []
+        self.worker = Worker(self)
+        self._unreconciled = False
+        self._alarm = Alarm(world.loop, self._look)
+        site.deployments[rows.id] = self
+
+    def __repr__(self) -> str:
+        return f"{self.rows.id} at {self.site.name}"
+
+    def instance(self, key: str) -> Instance:
+        """Return the row of an instance."""
+        return next(one for one in self.rows.instances if one.key == key)
+
+    def store(self, **values: Any) -> None:
+        """Write columns of the deployment."""
+        self.rows = replace(self.rows, **values)
+
+    def change(self, key: str, **values: Any) -> None:
+        """Write columns of an instance."""
+        self.store(
+            instances=tuple(replace(one, **values) if one.key == key else one for one in self.rows.instances)
+        )
+
+    def add(self, instances: Iterable[Instance]) -> None:
+        """Store new instances, which hold room."""
+        known = {one.name for one in self.rows.instances}
+        new = (replace(one, desired=Desired.HOLD, current=one.name not in known) for one in instances)
+        self.store(
+            instances=tuple(sorted((*self.rows.instances, *new), key=lambda one: (one.level, one.key)))
+        )
+
+    def do(self, action: Action) -> None:
+        """Write what an action writes, for somebody other than the engine."""
+        self.rows = after(self.rows, action, self.world.now)
+        self.wake()
+
+    def write_off(self, instances: Iterable[Instance], cause: str) -> None:
+        """Count those that are live as ended."""
+        if live := tuple(one for one in instances if one.live):
+            self.do(WriteOff(cause, live, cause))
+
+    def stop(self) -> None:
+        """Wish the end of the deployment."""
+        self.store(desired=Desired.STOP)
+        self.wake()
+
+    def reopen(self, **values: Any) -> None:
+        """Wish that an ended deployment runs."""
+        self.store(desired=Desired.RUN, failure="", reason="", reasons=(), ended=False, running_at=None)
+        self.store(**values)
+
+    def wake(self) -> None:
+        """Ask for a step. Further changes may come before it."""
+        self._unreconciled = True
+        self._alarm.set(self.world.loop.now + WAKE_S)
+
+    def recover(self) -> None:
+        """Go on after a start of the site, which has lost all that was under way."""
+        self.advance()
+
+    def observe(self, bidding: Bidding = None) -> Facts:
+        """Return the facts, as `deployments.engine.observe` reads them."""
+        rows, nodes = self.rows, self.world.nodes
+        return replace(
+            rows,
+            instances=tuple(
+                one if one.site else replace(one, machine=nodes[one.machine.id].seen_by(self.site))
+                for one in rows.instances
+                if one.current or one.live or not one.retired
+            ),
+            predecessors=tuple(one.as_predecessor() for one in self.predecessors if not one.rows.ended),
+            setbacks=len({one.round for one in rows.instances if one.cause in ENDED_THERE}),
+            bidding=bidding,
+        )
+
+    def as_predecessor(self) -> Predecessor:
+        """Return what a successor knows of it."""
+        return Predecessor(id=self.rows.id, name=self.rows.id, stopping=self.rows.desired is Desired.STOP)
+
+    def advance(self, bidding: Bidding = None) -> None:
+        """Take all steps that are possible now. With `Waiting`, another step has to ask for bids."""
+        self._unreconciled = False
+        if bidding is not None:
+            self.wake()
+        for _ in range(STEPS_MAX):
+            plan = reconcile(self.observe(bidding), self.world.now)
+            if plan.empty:
+                break
+            self.world.stepped(self, plan)
+            if not plan.facts.predecessors:
+                self.predecessors = []
+            shown = {one.key for one in plan.facts.instances}
+            replaced = tuple(one for one in self.rows.instances if one.key not in shown)
+            self.rows = replace(plan.expected, instances=replaced + plan.expected.instances, bidding=None)
+            bidding = self.apply(plan) or (bidding if bidding == Waiting() else None)
+        self.worker.wake()
+        self.advanced()
+        self._sweep()
+
+    def apply(self, plan: Plan) -> Bidding:
+        """Do what a plan asks beyond the facts that it expects; return what has come of its bids."""
+        raise NotImplementedError
+
+    def advanced(self) -> None:
+        """Tell the other sites what the steps have changed."""
+        raise NotImplementedError
+
+    def calm_until(self) -> float:
+        """Return until when silence of the other sites changes nothing."""
+        raise NotImplementedError
+
+    def _due_at(self) -> float:
+        """Return when the sweeps begin to find it, as `deployments.engine.due` does."""
+        if self.rows.ended:
+            return math.inf
+        calm = self.rows.status is Status.RUNNING and not any(node.lost_at for node in self.site.nodes)
+        return self.calm_until() if calm else 0.0
+
+    def _sweep(self) -> None:
+        due, now = self._due_at(), self.world.loop.now
+        wait_s = NUMBERS.sites_sweep_s * (self.world.chance.random() if due > now else 1)
+        self._alarm.set(max(due, now) + wait_s)
+
+    def _look(self) -> None:
+        if not self.site.up:
+            return
+        if self._unreconciled or self._due_at() < self.world.loop.now:
+            self.advance()
+        else:
+            self._sweep()

@@ -1,0 +1,170 @@
+"""A deployment at the site that it was submitted to: its rounds, its commits, and what people wish."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import timedelta
+
+from bench.sim.sites.conversation import Conversation
+from bench.sim.sites.deployment import Deployment
+from bench.sim.sites.provider import keeps_bids
+from bench.sim.sites.world import Node, Site, World, seconds
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine import facts
+from deployments.engine.effects import told
+from deployments.engine.facts import Bidding, Facts, Instance, Open, Part, Predecessor, Unplaced, Waiting
+from deployments.engine.plan import AskForBids, Commit, Plan, Retire, Stop, StopPredecessors, SwitchOver
+from deployments.remote.rules.leases import SILENT
+from deployments.rules.states import AllocationStatus, Desired, PartState
+from deployments.rules.versions import Wanted
+
+DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
+
+
+class Orchestrated(Deployment):
+    """A submitted deployment. `wanted` has what the version of each instance says of it, by key."""
+
+    def __init__(
+        self,
+        world: World,
+        site: Site,
+        key: str,
+        version: Mapping[str, Wanted],
+        replaces: Sequence[Deployment] = (),
+    ) -> None:
+        now = world.now
+        rows = Facts(id=key, version=version, changed_at=now, begun_at=now, deadline_at=now + DEADLINE)
+        super().__init__(world, site, rows)
+        self.predecessors = list(replaces)
+        self.conversations: dict[str, Conversation] = {}
+        self.wanted: dict[str, Wanted] = {}
+        self._closes_at: float | None = None  # of the round that is not decided
+        self._winners: Mapping[str, Node] = {}
+        self.wake()
+
+    def stop_allocation(self, one: Instance) -> None:
+        """Wish what `./dms stop` of an allocation does."""
+        self.do(Stop("somebody asks for it", (one,)))
+        self.advance(Waiting())
+
+    def start_allocation(self, one: Instance) -> None:
+        """Wish the next attempt of an allocation, which runs or has ended."""
+        self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+        if one.live and one.site:
+            self.do(SwitchOver("somebody asks for it", (one,)))  # this tells its site
+        self.advance(Waiting())
+
+    def start(self, chosen: Sequence[Instance] = ()) -> None:
+        """Start an ended deployment again, or only the `chosen` allocations."""
+        now, current = self.world.now, list(self.rows.current.values())
+        unfinished = [one for one in current if one.status is not AllocationStatus.COMPLETED]
+        before = [one for one in self.predecessors if not one.rows.ended]
+        starting = chosen if chosen and not before else unfinished or current
+        launch = all(one in starting for one in unfinished)
+        self._closes_at, self.predecessors = None, before
+        self.reopen(round=self.rows.round + 1, deadline_at=now + DEADLINE, running_at=None if launch else now)
+        for one in (one for one in starting if not one.retired):
+            self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+        self.advance(Waiting())
+
+    def observe(self, bidding: Bidding = None) -> Facts:
+        """Return the facts, with the open round."""
+        return super().observe(bidding or (None if self._closes_at is None else Open()))
+
+    def as_predecessor(self) -> Predecessor:
+        """Return what a successor knows of it."""
+        whole = any(part.whole and part.state is not PartState.ENDED for part in self.rows.parts.values())
+        return replace(super().as_predecessor(), whole=whole)
+
+    def apply(self, plan: Plan) -> Bidding:
+        """Stop predecessors, ask for bids, and commit."""
+        bidding: Bidding = None
+        for action in plan.actions:
+            if isinstance(action, StopPredecessors):
+                for old in (one for one in self.predecessors if not one.rows.ended):
+                    old.stop()
+                    old.do(Retire("it is replaced", old.rows.instances))
+            elif isinstance(action, AskForBids):
+                bidding = self._ask(action)
+            elif isinstance(action, Commit):
+                bidding = self._commit(action)
+        return bidding
+
+    def advanced(self) -> None:
+        """Tell the sites whose part has another generation."""
+        for conversation in self.conversations.values():
+            conversation.wake()
+
+    def recover(self) -> None:
+        """Go on after a start of the site."""
+        for conversation in self.conversations.values():
+            conversation.asking = False
+        super().recover()
+
+    def calm_until(self) -> float:
+        """Return when the first site with instances may count as lost."""
+        heard = (self.rows.parts[one.site].heard_at for one in self.rows.live if one.site)
+        return min((seconds(at + SILENT) for at in heard), default=math.inf)
+
+    def _ask(self, action: AskForBids) -> Bidding:
+        loop = self.world.loop
+        if self._closes_at is None:
+            self.store(round=self.rows.round + 1, asked_at=self.world.now)
+            takes_s, self._winners = self.world.bids(self, action.names, action.machines, self._refusers())
+            self._closes_at = loop.now + takes_s
+            loop.at(self._closes_at, self.wake)
+        if self._closes_at > loop.now:
+            return Waiting()
+        self._closes_at = None
+        if not self._winners:
+            return Unplaced(self.rows.nodes_of(action.names), ())
+        return facts.Won({name: node.seen_by(self.site) for name, node in self._winners.items()})
+
+    def _refusers(self) -> set[str]:
+        lately = self.world.loop.now - NUMBERS.share_refused_s
+        return {
+            name
+            for name, part in self.rows.parts.items()
+            if self.conversations[name].refused_at > lately
+            or part.lost_at is not None
+            or (part.whole and part.state is not PartState.ENDED)
+        }
+
+    def _commit(self, action: Commit) -> Bidding:
+        new = [self._instance(name, action) for name in action.names]
+        if not keeps_bids(self.world, self.rows.id, [one for one in new if not one.site]):
+            return facts.Uncommitted("its node has no room", ())
+        generations = {name: self._open(name) for name in dict.fromkeys(one.site for one in new) if name}
+        self.add(replace(one, generation=generations.get(one.site, 0)) for one in new)
+        return None
+
+    def _instance(self, name: str, action: Commit) -> Instance:
+        rows = self.rows
+        wanted, key = rows.version[name], f"{rows.id}.{name}~{rows.round}"
+        self.wanted[key], machine = wanted, action.machines[wanted.node]
+        return Instance(
+            key=key,
+            name=name,
+            node=wanted.node,
+            machine=machine,
+            round=rows.round,
+            hash=wanted.hash,
+            level=len(wanted.spec.depends_on),
+            fenced=wanted.fenced,
+            desired=Desired.HOLD,
+            leased=bool(machine.site),
+            attempt=max((one.attempt for one in rows.instances if one.name == name), default=0),
+        )
+
+    def _open(self, name: str) -> int:
+        """Ask a site to commit; return the generation of its part."""
+        site, now = self.world.sites[name], self.world.now
+        part = self.rows.parts.get(name) or Part(site=name, name=name, whole=site.whole, heard_at=now)
+        self.store(parts={**self.rows.parts, name: told(part, Desired.HOLD, now)})
+        if name not in self.conversations:
+            self.conversations[name] = Conversation(self, site)
+        if site.whole:
+            self.conversations[name].epoch = self.rows.round
+        return self.rows.parts[name].generation

@@ -1,0 +1,265 @@
+"""A provider's job: it takes the wanted part, and reports.
+
+A site of an earlier release gets the same message here, where the product sends several. Its job is `whole`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Any
+
+from bench.sim.sites.deployment import Deployment
+from bench.sim.sites.world import Alarm, Site, World, seconds
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine import facts
+from deployments.engine.facts import Facts, Instance
+from deployments.engine.plan import Fail, Plan, Prepare, Retire, Stop, SwitchOver
+from deployments.remote.rules.believing import JobReport
+from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
+from deployments.rules.failures import REFUSED
+from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
+from deployments.rules.versions import Wanted
+
+ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: SwitchOver, Desired.STOP: Stop, Desired.RETIRE: Retire}
+# Refusals.
+PASSING, NOT_FOUND, NOT_KEPT, EXPIRED = "previous_epoch_ending", "not_found", "no_bid", "commit_expired"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The wanted part. Without `wishes`, it only asks for a report."""
+
+    deployment: str
+    epoch: int
+    generation: int
+    wishes: tuple[Instance, ...] | None
+    version: Mapping[str, Wanted]
+    predecessors: tuple[str, ...]
+    lease_s: float | None
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The state of a job. A whole job knows no generation."""
+
+    epoch: int
+    sequence: int
+    generation: int | None
+    job: JobReport
+    instances: tuple[Instance, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Heard:
+    """The orchestrator's answer to a report."""
+
+    wanted: bool
+    lease_s: float | None = None
+
+
+class Job(Deployment):
+    """What a site runs for another."""
+
+    def __init__(
+        self, world: World, site: Site, key: str, home: Site, hear: Callable[[Report], Heard]
+    ) -> None:
+        now = world.now
+        job = facts.Job(whole=site.whole, confirmed_at=now)
+        times: dict[str, Any] = {"changed_at": now, "begun_at": now, "deadline_at": now}
+        super().__init__(world, site, Facts(id=key, version={}, job=job, status=Status.COMMITTING, **times))
+        self.epoch = self.generation = self._sequence = self._tries = 0
+        self._home, self._hear, self._reporting = home, hear, Alarm(world.loop, self._send)
+        self._lapsed = self._sending = False
+        self._told: Report | None = None
+        self._next_at = 0.0
+
+    @property
+    def terms(self) -> facts.Job:
+        """Its lease and its commit."""
+        assert self.rows.job is not None
+        return self.rows.job
+
+    def _agree(self, **values: Any) -> None:
+        self.store(job=replace(self.terms, **values))
+
+    def take(self, asked: Request) -> Report | str:
+        """Make the job what its orchestrator wants, as `deployments.engine.provider` does; return why not."""
+        new_epoch = asked.epoch > self.epoch
+        if asked.epoch < self.epoch or (new_epoch and not any(self._new(asked))):
+            return NOT_FOUND
+        if asked.wishes is None:
+            if asked.lease_s is not None:
+                self._agree(confirmed_at=self.world.now, lease_s=asked.lease_s)
+            elif not (self.terms.lease_s and any(one.leased for one in self.rows.live)):
+                self._agree(confirmed_at=self.world.now)
+        elif new_epoch or asked.generation > self.generation:
+            if why := self._refusal(asked):
+                return why
+            self._hold(asked)
+            self.epoch, self.generation = asked.epoch, asked.generation
+            self._agree(lease_s=asked.lease_s)
+            self._take_wishes({one.key: one for one in asked.wishes})
+            if not self.rows.ended and all(one.desired is Desired.STOP for one in asked.wishes):
+                self.stop()
+        self.advance()
+        return self._report()
+
+    def _new(self, asked: Request) -> list[Instance]:
+        known = {one.key for one in self.rows.instances}
+        return [one for one in asked.wishes or () if one.desired is Desired.HOLD and one.key not in known]
+
+    def _refusal(self, asked: Request) -> str:
+        new, wishes = self._new(asked), asked.wishes or ()
+        over = self.rows.desired is Desired.STOP or self.rows.ended
+        if self.terms.whole and not new and over and not any(one.begun for one in self._listed()):
+            return EXPIRED if any(one.desired is Desired.RUN for one in wishes) else ""
+        resumes = any(one.desired_attempt > one.attempt and not one.begun for one in wishes)
+        if (new or resumes) and over and not self.rows.ended:
+            return PASSING
+        return "" if keeps_bids(self.world, asked.deployment, new) else NOT_KEPT
+
+    def _hold(self, asked: Request) -> None:
+        if not (new := self._new(asked)):
+            return
+        self._go_on()
+        nodes, known = self.world.nodes, self.site.deployments
+        self.add(replace(one, machine=nodes[one.machine.id].seen_by(self.site), generation=0) for one in new)
+        self.store(version=asked.version, round=new[0].round)
+        self.predecessors = [known[key] for key in asked.predecessors if key in known and not self.site.whole]
+        self._agree(committed_until=self.world.now + timedelta(seconds=NUMBERS.commit_lifetime_s))
+
+    def _go_on(self) -> None:
+        if self.rows.ended:
+            self.reopen()
+            self._lapsed = False
+            self._agree(confirmed_at=self.world.now)
+        self.store(deadline_at=self.world.now + timedelta(seconds=NUMBERS.deployment_deadline_s))
+
+    def _take_wishes(self, wishes: Mapping[str, Instance]) -> None:
+        changes: dict[Desired, list[Instance]] = {}
+        again = []
+        for one in self.rows.instances:
+            wish = wishes.get(one.key)
+            if desired := wish_taken(one.desired, one.status, wish.desired if wish else None):
+                changes.setdefault(desired, []).append(one)
+            elif wish and starts_again(one.desired, one.attempt, wish.desired, wish.desired_attempt):
+                again.append(one)
+            if wish and not self.terms.whole:
+                self.change(one.key, leased=wish.leased)
+        for desired in (one for one in reversed(ORDER) if one in changes):
+            self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
+        for one in again:
+            self._again(one)
+        if again or changes.keys() & WANTED:
+            self._agree(confirmed_at=self.world.now)
+
+    def _again(self, one: Instance) -> None:
+        if one.live:
+            if one.begun and self.rows.desired is Desired.RUN:
+                self.change(one.key, desired_attempt=one.attempt + 1)
+            return
+        let_go = self.terms.whole and self.rows.ended
+        if not let_go:
+            self._go_on()
+        if let_go or not keeps_bids(self.world, self.rows.id, [one]):
+            failed = {"status": AllocationStatus.FAILED, "cause": REFUSED}
+            self.change(one.key, desired=Desired.RUN, attempt=one.attempt + 1, **failed)
+        else:
+            self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
+
+    def apply(self, plan: Plan) -> None:
+        """Note that the job is given back."""
+        self._lapsed |= any(isinstance(action, Fail) and action.given_back for action in plan.actions)
+
+    def advanced(self) -> None:
+        """Report what has changed."""
+        self._reporting.set(self.world.loop.now)
+
+    def recover(self) -> None:
+        """Go on after a start of the site."""
+        self._sending = False
+        super().recover()
+
+    def calm_until(self) -> float:
+        """Return the end of the lease, or of the commit."""
+        job, live = self.terms, self.rows.live
+        leased = job.lease_s and any(one.leased for one in live)
+        held = job.committed_until if any(one.desired is Desired.HOLD for one in live) else None
+        ends = seconds(job.confirmed_at) + (job.lease_s if leased else NUMBERS.job_orphaned_s)
+        return min(ends, seconds(held) if held else math.inf)
+
+    def _listed(self) -> tuple[Instance, ...]:
+        if self.terms.whole:
+            return tuple(one for one in self.rows.instances if one.round == self.epoch)
+        return tuple(one for one in self.rows.instances if one.current or one.live or not one.retired)
+
+    def _report(self) -> Report:
+        rows = self.rows
+        status = Status.SHUTTING_DOWN if rows.desired is Desired.STOP and not rows.ended else rows.status
+        self._sequence += 1
+        generation = None if self.terms.whole else self.generation
+        job = JobReport(status, rows.reason, self._lapsed)
+        return Report(self.epoch, self._sequence, generation, job, self._listed())
+
+    def _send(self) -> None:
+        if self._sending or not self.site.up:
+            return
+        report, told, sent = self._report(), self._told, self.world.now
+        known = told is not None and (told.job, told.instances) == (report.job, report.instances)
+        if known and report.job.status in TERMINAL:
+            return
+        if known and self._next_at > self.world.loop.now:
+            self._reporting.set(self._next_at)
+            return
+        self._sending, generation = True, self.generation
+        self.world.ask(
+            self.site,
+            self._home,
+            lambda: self._hear(report),
+            lambda answer: self._answered(report, generation, sent, answer),
+        )
+
+    def _answered(self, report: Report, generation: int, sent: datetime, answer: Heard | None) -> None:
+        self._sending, now, job = False, self.world.loop.now, self.terms
+        if answer is None:
+            pause_s = min(NUMBERS.job_report_s * 2 ** min(self._tries, 20), NUMBERS.job_backoff_max_s)
+            leased = job.lease_s and now <= seconds(job.confirmed_at) + job.lease_s
+            self._tries, self._next_at = (
+                self._tries + 1,
+                now + (NUMBERS.job_lease_retry_s if leased else pause_s),
+            )
+            self._reporting.set(self._next_at)
+            return
+        # A later message of the orchestrator may have overtaken this answer.
+        if (report.epoch, generation) == (self.epoch, self.generation):
+            self._told, self._tries, self._next_at = report, 0, now + NUMBERS.job_report_s
+            self._agree(confirmed_at=sent, lease_s=job.lease_s if answer.lease_s is None else answer.lease_s)
+            if not answer.wanted and not self.rows.ended:
+                self.stop()
+        self._send()
+
+
+def keeps_bids(world: World, deployment: str, instances: list[Instance]) -> bool:
+    """Say whether the nodes of these instances give them room."""
+    return all(
+        world.keeps_bid(
+            deployment, world.nodes[key], [one.name for one in instances if one.machine.id == key]
+        )
+        for key in dict.fromkeys(one.machine.id for one in instances)
+    )
+
+
+def accept(
+    world: World, site: Site, asked: Request, home: Site, hear: Callable[[Report], Heard]
+) -> Report | str:
+    """Answer a request of the orchestrator `home`, which `hear`s the reports."""
+    job = site.deployments.get(asked.deployment)
+    if not isinstance(job, Job):
+        held = [one for one in asked.wishes or () if one.desired is Desired.HOLD]
+        if not held or not keeps_bids(world, asked.deployment, held):
+            return NOT_KEPT if held else NOT_FOUND
+        job = Job(world, site, asked.deployment, home, hear)
+    return job.take(asked)

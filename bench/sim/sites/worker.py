@@ -1,0 +1,98 @@
+"""What nodes do for the instances of one deployment: prepare, start, stop, and start again after a crash."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING
+
+from bench.sim.sites.world import Node, seconds
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.facts import Instance
+from deployments.rules.states import UNWANTED, AllocationStatus, Desired
+
+if TYPE_CHECKING:
+    from bench.sim.sites.deployment import Deployment
+
+# What a start takes, and how long a service takes to stop: at once, or one in ten as long as it may.
+START_S = (0.3, 1.5)
+STOP_S = (0.1, 1.0)
+STUBBORN = 0.1
+
+
+class Worker:
+    """The workers of a site's nodes."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment, self._world = deployment, deployment.world
+        self._done_at: dict[str, float] = {}
+
+    def wake(self) -> None:
+        """Begin the work that is due."""
+        loop = self._world.loop
+        for one in self._deployment.rows.live:
+            if not one.site and self._node(one).works and self._due(one):
+                at = min(self._done_at.get(one.key) or loop.now + self._takes_s(one), self._killed_at(one))
+                if at != self._done_at.get(one.key):
+                    self._done_at[one.key] = at
+                    loop.at(at, self._finish, one.key, at)
+
+    def end(self, key: str, status: AllocationStatus, cause: str) -> None:
+        """End an instance, and record how."""
+        self.kill(key)
+        self._deployment.change(key, status=status, cause=cause, detail=cause, desired_attempt=0)
+        self._deployment.wake()
+
+    def kill(self, key: str) -> None:
+        """End the execution of an instance, without a word to its site."""
+        one = self._deployment.instance(key)
+        if self._node(one).executions.pop(key, None):
+            self._world.stopped(self._deployment, one)
+
+    def _node(self, one: Instance) -> Node:
+        return self._world.nodes[one.machine.id]
+
+    def _due(self, one: Instance) -> bool:
+        if not one.begun:
+            return one.desired is Desired.STANDBY and not one.prepared
+        return _stopping(one) or one.key not in self._node(one).executions
+
+    def _takes_s(self, one: Instance) -> float:
+        chance = self._world.chance
+        if not _stopping(one):
+            return chance.uniform(*START_S)
+        return NUMBERS.allocation_stop_grace_s if chance.random() < STUBBORN else chance.uniform(*STOP_S)
+
+    def _killed_at(self, one: Instance) -> float:
+        """Return when an instance that does not stop is killed because of its lease."""
+        job = self._deployment.rows.job
+        if job is None or not (job.lease_s and one.leased and one.desired in UNWANTED):
+            return math.inf
+        grace_s = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
+        return seconds(job.confirmed_at) + job.lease_s + grace_s
+
+    def _finish(self, key: str, at: float) -> None:
+        if self._done_at.get(key) != at:
+            return
+        del self._done_at[key]
+        deployment = self._deployment
+        one = next((one for one in deployment.rows.live if one.key == key), None)
+        if one is None or not (self._node(one).works and self._due(one)):
+            return
+        if one.desired in UNWANTED:
+            self.end(key, AllocationStatus.TERMINATED, "stopped")
+        elif one.hash in self._world.broken:
+            self.end(key, AllocationStatus.FAILED, "image_missing")
+        elif not one.begun:
+            deployment.change(key, prepared=True)
+        elif one.status is AllocationStatus.RUNNING or _stopping(one):
+            self.kill(key)
+            deployment.change(key, status=AllocationStatus.PENDING, attempt=one.attempt + 1)
+        else:
+            self._world.started(deployment, one)
+            self._node(one).executions[key] = deployment
+            deployment.change(key, status=AllocationStatus.RUNNING)
+        deployment.wake()
+
+
+def _stopping(one: Instance) -> bool:
+    return one.desired in UNWANTED or one.desired_attempt > one.attempt

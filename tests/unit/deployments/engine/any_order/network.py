@@ -1,0 +1,112 @@
+"""An orchestrator and two providers in memory, with a record of all that their engines and nodes have done."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from bench.sim.sites.deployment import Deployment
+from bench.sim.sites.world import Node, World
+from deployments.engine.facts import Instance, Machine
+from deployments.engine.plan import Plan
+from deployments.ensemble.model import AllocationSpec
+from deployments.rules.versions import Wanted
+
+# The ensemble node of each allocation that a version may have. `web` depends on `db`.
+NODES = {"db": "shop", "web": "shop", "mail": "post", "cache": "memory"}
+ROUND_S = 0.3
+
+
+def wanted(name: str, *, image: str = "1", redeploy: bool = True, pinned: bool = False) -> Wanted:
+    """Return one allocation of a version."""
+    spec = AllocationSpec(name=name, type="service", depends_on=("db",) if name == "web" else ())
+    return Wanted(spec=spec, node=NODES[name], hash=f"{name}:{image}", redeploy=redeploy, pinned=pinned)
+
+
+@dataclass(frozen=True)
+class Step:
+    """A plan, and the keys of the instances that were really prepared or running when it was made."""
+
+    deployment: Deployment
+    plan: Plan
+    at: float
+    prepared: frozenset[str]
+    running: frozenset[str]
+
+
+@dataclass(frozen=True)
+class Overlap:
+    """An instance that ran while another one of its name started."""
+
+    deployment: Deployment
+    instance: Instance
+    starting: Deployment
+    lease_kept: bool  # something on its machine could have ended it
+    unconfirmed: bool  # its deployment had ended without word of it
+
+
+class Network(World):
+    """`home` orchestrates. Any node that works and takes guests may win a round."""
+
+    def __init__(self, seed: int, *, whole: bool) -> None:
+        super().__init__(random.Random(seed))
+        self.home = self.add_site("home", 3)
+        self.add_site("near", 2)
+        self.add_site("far", 1, whole=whole)
+        self.pins: dict[str, Node] = {}  # by ensemble node
+        self.steps: list[Step] = []
+        self.overlaps: list[Overlap] = []
+
+    def deployments(self) -> Iterator[Deployment]:
+        """Yield the deployments and jobs of all sites."""
+        return (one for site in self.sites.values() for one in site.deployments.values())
+
+    def executions(self) -> Iterator[tuple[Node, Deployment, Instance]]:
+        """Yield what really runs."""
+        for node in self.nodes.values():
+            yield from ((node, one, one.instance(key)) for key, one in node.executions.items())
+
+    def bids(
+        self,
+        deployment: Deployment,
+        names: Sequence[str],
+        homes: Mapping[str, Machine],
+        without: Collection[str],
+    ) -> tuple[float, Mapping[str, Node]]:
+        able = [
+            node
+            for node in self.nodes.values()
+            if node.site.name not in without
+            and self.keeps_bid(deployment.rows.id, node, names)
+            and (node.site is self.home or (node.site.reachable and self.home.reachable))
+        ]
+        winners = {}
+        for name in deployment.rows.nodes_of(tuple(names)):
+            only = self.nodes[homes[name].id] if name in homes else self.pins.get(name)
+            if not (bidders := [node for node in able if only in (None, node)]):
+                return ROUND_S, {}
+            # Most work goes to other sites, where more can go wrong.
+            weights = [1 if node.site is self.home else 3 for node in bidders]
+            winners[name] = self.chance.choices(bidders, weights)[0]
+        return ROUND_S, winners
+
+    def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
+        return node.works and not (node.drained or node.reclaimed)
+
+    def stepped(self, deployment: Deployment, plan: Plan) -> None:
+        here = (one for each in self.deployments() for one in each.rows.live if not one.site)
+        prepared = frozenset(one.key for one in here if one.prepared or self._only_commits(one))
+        running = frozenset(key for node in self.nodes.values() for key in node.executions)
+        self.steps.append(Step(deployment, plan, self.loop.now, prepared, running))
+
+    def started(self, deployment: Deployment, instance: Instance) -> None:
+        for node, other, one in self.executions():
+            if one.name == instance.name:
+                kept = node.works or (node is not node.site.nodes[0] and one.fenced) or node.site is self.home
+                ended = self.home.deployments[other.rows.id].rows.ended
+                self.overlaps.append(Overlap(other, one, deployment, kept, ended))
+
+    def _only_commits(self, one: Instance) -> bool:
+        """Say whether an instance is on a site of an earlier release, which prepares nothing but its room."""
+        return self.nodes[one.machine.id].site.whole

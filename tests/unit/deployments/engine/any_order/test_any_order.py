@@ -1,0 +1,289 @@
+"""The engine keeps its six rules in any order of wishes, losses, cuts, crashes and repeated messages.
+
+`--hypothesis-show-statistics` shows how often the examples reach each action and each change of status.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable
+
+from hypothesis import HealthCheck, event, note, seed, settings
+from hypothesis import strategies as st
+from hypothesis.stateful import (
+    RuleBasedStateMachine,
+    initialize,
+    invariant,
+    rule,
+    run_state_machine_as_test,
+)
+
+from bench.sim.sites import faults
+from bench.sim.sites.orchestrator import Orchestrated
+from bench.sim.sites.world import Node, Weather
+from deployments.engine.facts import Instance
+from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.states import AllocationStatus, Desired, Status
+from deployments.rules.versions import Wanted
+from tests.support.examples import examples
+from tests.unit.deployments.engine.any_order import rules
+from tests.unit.deployments.engine.any_order.network import NODES, Network, Step, wanted
+
+# Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
+PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
+WHICH = st.integers(0, 5)
+NAMES = st.sampled_from(list(NODES))
+WEATHERS = st.sampled_from([Weather(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)])
+QUIET_S = 70.0
+LAUNCHED = (Status.PROVISIONING, Status.RUNNING, Status.UPDATING)
+
+
+class AnyOrder(RuleBasedStateMachine):
+    """Each input is followed by a pause, in which the sites do what they can."""
+
+    network: Network
+    deployment: Orchestrated  # the newest one
+
+    @initialize(
+        luck=st.integers(0, 2**16),
+        whole=st.booleans(),
+        staying=st.sets(st.sampled_from(sorted(set(NODES.values())))),
+        pin=st.none() | WHICH,
+        weather=WEATHERS,
+        pause_s=PAUSES,
+    )
+    def submit(
+        self, luck: int, whole: bool, staying: set[str], pin: int | None, weather: Weather, pause_s: float
+    ) -> None:
+        self.network, self.staying = Network(luck, whole=whole), staying
+        self.network.weather, self.quiet = weather, False
+        self.images = self._seen = 0
+        if pin is not None:
+            self.network.pins["post"] = list(self.network.nodes.values())[pin]
+        version = {name: self._wanted(name) for name in ("db", "web", "mail")}
+        self.deployment = Orchestrated(self.network, self.network.home, "d0", version)
+        self._pass(pause_s)
+
+    @rule(pause_s=PAUSES, weather=WEATHERS)
+    def change_the_weather(self, pause_s: float, weather: Weather) -> None:
+        self.network.weather = weather
+        self._pass(pause_s)
+
+    @rule(name=NAMES, stop=st.booleans(), pause_s=PAUSES)
+    def stop_start_or_restart_an_allocation(self, name: str, stop: bool, pause_s: float) -> None:
+        facts = self.deployment.rows
+        one = facts.current.get(name)
+        if one is not None and facts.ended:
+            self._start_deployment(one)
+        elif one is not None and self._takes_wishes() and not one.retired:
+            if stop and one.live and one.active:
+                self.deployment.stop_allocation(one)
+            elif not one.live or (one.active and (one.site or one.status is AllocationStatus.RUNNING)):
+                self.deployment.start_allocation(one)
+        self._pass(pause_s)
+
+    @rule(pause_s=PAUSES, again_s=st.none() | PAUSES)
+    def stop_and_start_the_deployment(self, pause_s: float, again_s: float | None) -> None:
+        if self.network.home.up and not self.deployment.rows.ended:
+            self.deployment.stop()
+        self._pass(pause_s)
+        if again_s is not None:
+            self._start_deployment()
+            self._pass(again_s, more=True)
+
+    @rule(changed=st.sets(NAMES), swap=st.booleans(), broken=st.booleans(), pause_s=PAUSES)
+    def want_a_new_version(self, changed: set[str], swap: bool, broken: bool, pause_s: float) -> None:
+        if self._takes_wishes() and not self.deployment.predecessors:
+            self.deployment.store(version=self._version(changed, swap=swap, broken=broken))
+            self.deployment.wake()
+        self._pass(pause_s)
+
+    @rule(broken=st.booleans(), pause_s=PAUSES)
+    def replace_the_deployment(self, broken: bool, pause_s: float) -> None:
+        home = self.network.home
+        if home.up:
+            version = self._version({"mail", "cache"}, swap=False, broken=broken)
+            unfinished = [one for one in home.deployments.values() if not one.rows.ended]
+            self.deployment = Orchestrated(
+                self.network, home, f"d{len(home.deployments)}", version, unfinished
+            )
+        self._pass(pause_s)
+
+    @rule(
+        which=WHICH,
+        status=st.sampled_from([AllocationStatus.FAILED, AllocationStatus.COMPLETED]),
+        pause_s=PAUSES,
+    )
+    def let_a_program_end(self, which: int, status: AllocationStatus, pause_s: float) -> None:
+        if running := [each for each in self.network.executions() if each[0].works]:
+            _, deployment, one = running[which % len(running)]
+            deployment.worker.end(one.key, status, "exit_code")
+        self._pass(pause_s)
+
+    @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
+    def switch_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
+        node = self._node(which)
+        self._for_a_while(lambda away: faults.power(self.network, node, on=not away), pause_s, ends=ends)
+
+    @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
+    def cut_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
+        node = self._node(which)
+        self._for_a_while(lambda away: faults.cut(self.network, node, off=away), pause_s, ends=ends)
+
+    @rule(which=WHICH, pause_s=PAUSES)
+    def crash_a_site(self, which: int, pause_s: float) -> None:
+        site = self._node(which).site
+        self._for_a_while(lambda away: faults.crash(self.network, site, away=away), pause_s, ends=True)
+
+    @rule(which=WHICH, guests=st.booleans(), pause_s=PAUSES)
+    def drain_a_node_or_end_its_guest_hours(self, which: int, guests: bool, pause_s: float) -> None:
+        node = self._node(which)
+        node.reclaimed, node.drained = guests, not guests
+        for deployment in node.site.deployments.values():
+            deployment.wake()
+        self._pass(pause_s)
+
+    @rule()
+    def mend_everything_and_wait(self) -> None:
+        network = self.network
+        network.weather = Weather()
+        self._pass(0)
+        for node in network.nodes.values():
+            node.drained = node.reclaimed = False
+            faults.cut(network, node, off=False)
+            faults.power(network, node, on=True)
+        # A launch may need its whole deadline to fail.
+        for _ in range(15):
+            before = len(network.steps)
+            self._pass(QUIET_S, more=True)
+            calm = (one.rows.ended or one.rows.status is Status.RUNNING for one in network.deployments())
+            if len(network.steps) == before and all(calm):
+                break
+        self.quiet = True
+
+    @invariant()
+    def rule_1_nothing_runs_twice(self) -> None:
+        rules.nothing_runs_twice(self.network)
+
+    @invariant()
+    def rule_2_only_a_prepared_successor_stops_what_works(self) -> None:
+        self._each_step(rules.only_a_prepared_successor_stops_what_works)
+
+    @invariant()
+    def rule_3_a_version_leaves_unchanged_instances_alone(self) -> None:
+        self._each_step(rules.a_version_leaves_unchanged_instances_alone)
+
+    @invariant()
+    def rule_4_trouble_stays_with_its_ensemble_node(self) -> None:
+        self._each_step(rules.trouble_stays_with_its_ensemble_node)
+
+    @invariant()
+    def rule_5_plans_end_with_a_true_status(self) -> None:
+        rules.steps_are_few(self.network.steps)
+        for deployment in self._settled():
+            rules.the_status_is_true(self.network, deployment)
+
+    @invariant()
+    def rule_6_sites_hold_what_is_wanted(self) -> None:
+        for deployment in self._settled():
+            rules.sites_hold_what_is_wanted(self.network, deployment)
+
+    @invariant()
+    def the_status_follows_the_arrows(self) -> None:
+        self._each_step(rules.the_status_follows_the_arrows)
+
+    def teardown(self) -> None:
+        """End each example that has passed in peace, and then with the end of all deployments."""
+        if sys.exception() is not None or not hasattr(self, "deployment"):
+            return
+        self._check_at_rest()
+        for deployment in (one for one in self._settled() if not one.rows.ended):
+            deployment.stop()
+        self._check_at_rest()
+        assert all(one.rows.ended for one in self.network.deployments())
+
+    def _check_at_rest(self) -> None:
+        self.mend_everything_and_wait()
+        for name in (name for name in vars(AnyOrder) if name.startswith(("rule_", "the_status_"))):
+            getattr(self, name)()
+
+    def _each_step(self, check: Callable[[Step], None]) -> None:
+        for step in self.network.steps:
+            check(step)
+
+    def _settled(self) -> list[Orchestrated]:
+        submitted = self.network.home.deployments.values()
+        return [one for one in submitted if self.quiet and isinstance(one, Orchestrated)]
+
+    def _pass(self, seconds: float, *, more: bool = False) -> None:
+        """Let time pass. The invariants have seen the earlier steps, unless this is `more` of the same input."""
+        network = self.network
+        if not more:
+            del network.steps[: self._seen]
+        self.quiet, shown = False, len(network.steps) if more else 0
+        network.loop.run(network.loop.now + seconds)
+        self._seen = len(network.steps)
+        for step in network.steps[shown:]:
+            _tell(step)
+
+    def _for_a_while(self, fault: Callable[[bool], None], pause_s: float, *, ends: bool) -> None:
+        fault(True)
+        self._pass(pause_s)
+        if ends:
+            fault(False)
+
+    def _node(self, which: int) -> Node:
+        """Return a node; those with instances come first."""
+        used = [self.network.nodes[one.machine.id] for one in self.deployment.rows.live]
+        return [*used, *self.network.nodes.values()][which]
+
+    def _takes_wishes(self) -> bool:
+        facts = self.deployment.rows
+        launched = facts.status in LAUNCHED and not facts.launching
+        return self.network.home.up and launched and facts.desired is Desired.RUN
+
+    def _start_deployment(self, *chosen: Instance) -> None:
+        deployment = self.deployment
+        others = (one for one in self.network.home.deployments.values() if one not in deployment.predecessors)
+        unconfirmed = any(one.cause == UNCONFIRMED for one in deployment.rows.instances)
+        if self.network.home.up and not unconfirmed and all(one.rows.ended for one in others):
+            deployment.start(chosen)
+
+    def _wanted(self, name: str) -> Wanted:
+        node = NODES[name]
+        pinned = node in self.network.pins
+        return wanted(name, image=str(self.images), redeploy=node not in self.staying, pinned=pinned)
+
+    def _version(self, changed: set[str], *, swap: bool, broken: bool) -> dict[str, Wanted]:
+        """Return the wanted version with other images. `swap` exchanges `mail` and `cache`."""
+        self.images += 1
+        before = self.deployment.rows.version
+        names = sorted(before.keys() ^ {"mail", "cache"} if swap else before)
+        new = {name: self._wanted(name) for name in names if name in changed or name not in before}
+        if broken and new:
+            self.network.broken.add(new[min(new)].hash)
+        return {name: new.get(name) or before[name] for name in names}
+
+
+def _tell(step: Step) -> None:
+    """Show a step if the example fails, and count its kinds for the statistics."""
+    before, after = step.plan.facts.status, step.plan.expected.status
+    role = "provider" if step.plan.facts.job else "orchestrator"
+    for action in step.plan.actions:
+        keys = [f"{one.key}@{one.machine.name}" for one in getattr(action, "instances", ())]
+        note(f"  {step.at:7.2f} {step.deployment}: {action} {keys or ''}")
+        event(f"{role}: {action.verb}: {re.sub(NAMED, '_', action.reason)[:50]}")
+    if after is not before:
+        note(f"  {step.at:7.2f} {step.deployment}: {after}")
+        event(f"{role}: {before} -> {after}")
+
+
+NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory)\b|\d+"
+
+
+def test_the_engine_keeps_its_rules_in_any_order() -> None:
+    tried = settings(
+        max_examples=examples(250), stateful_step_count=20, suppress_health_check=list(HealthCheck)
+    )
+    run_state_machine_as_test(seed(20261227)(AnyOrder), settings=tried)
