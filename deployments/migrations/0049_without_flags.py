@@ -8,6 +8,12 @@ class Migration(migrations.Migration):
     dependencies = [("deployments", "0048_wishes_from_flags")]
 
     operations = [
+        # On the way back, the column needs a value until the migration before this one fills it.
+        migrations.AlterField(
+            model_name='deployment',
+            name='ensemble',
+            field=models.JSONField(default=dict),
+        ),
         migrations.RemoveField(
             model_name='allocation',
             name='moves',

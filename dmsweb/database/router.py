@@ -26,5 +26,8 @@ class NonceRouter:
 
     def allow_migrate(self, db: str, app_label: str, model_name: str | None = None, **hints: Any) -> bool:
         """Allow each table only in its own database."""
-        model = apps.get_model(app_label, model_name) if model_name else None
+        try:
+            model = apps.get_model(app_label, model_name) if model_name else None
+        except LookupError:
+            model = None  # a later migration renames or deletes it
         return database_of(model) == db

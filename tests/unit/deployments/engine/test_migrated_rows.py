@@ -1,0 +1,294 @@
+"""Rows as release 0.2.0 leaves them, in every state: after the migration, the engine goes on where that release was."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.apps.registry import Apps
+from django.db import connection
+from django.db.migrations.executor import MigrationExecutor
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Deployment, Part
+from deployments.remote.services.wanted import message_due
+from node.models import Node
+from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse
+
+BEFORE = ("deployments", "0046_weight")
+FAR = "did:key:z6MkFar"
+SMALL = {"cpu": {"cores": 0.1}, "ram": {"size": "32MiB"}, "disk": {"size": "32MiB"}}
+TREE = {
+    "allocations": {name: allocation("service", resources=SMALL) for name in "ab"},
+    "nodes": {"a": {"allocations": ["a"]}, "b": {"allocations": ["b"], "failure_recovery": "redeploy"}},
+}
+UNBEGUN = {"status": "pending", "attempt": 0, "execution_id": "", "start_wanted": False}
+
+
+class Earlier:
+    """Writes one deployment with the allocations `a` and `b` into the earlier tables."""
+
+    def __init__(self, tables: Apps, key: str, owner: Any, here: Node, far: Node) -> None:
+        self.tables, self.key, self.owner, self.here, self.far = tables, key, owner, here, far
+
+    def _create(self, model: str, **values: Any) -> None:
+        self.tables.get_model("deployments", model).objects.create(**values)
+
+    def deployment(self, status: str = "Running", **values: Any) -> None:
+        now = timezone.now()
+        usual = {
+            "attempt": 1,
+            "running_at": None if status in ("Committing", "Provisioning") else now,
+            "deadline_at": now + timedelta(hours=1),
+            "ensemble": parse_or_refuse(TREE)[0].document(),
+            "source": "as submitted",
+        }
+        fixed = {"id": self.key, "name": self.key, "owner_id": self.owner, "orchestrator_id": self.here.pk}
+        self._create("Deployment", status=status, **usual | fixed | values)
+
+    def allocation(self, name: str, *, far: bool = False, **values: Any) -> None:
+        usual = {
+            "status": "running",
+            "attempt": 1,
+            "execution_id": f"{self.key}-{name}",
+            "start_wanted": True,
+        }
+        self._create(
+            "Allocation",
+            id=f"{self.key}_{name}.{name}",
+            deployment_id=self.key,
+            owner_id=self.owner,
+            node_id=(self.far if far else self.here).pk,
+            ensemble_node=name,
+            name=name,
+            type="service",
+            executor="process",
+            spec=parse_or_refuse(TREE)[0].document()["V1"]["allocations"][name],
+            **usual | values,
+        )
+
+    def share(self, name: str, state: str = "allocated", epoch: int = 1, **values: Any) -> None:
+        nodes = {name: str(self.far.pk)}
+        self._create(
+            "Share", deployment_id=self.key, site=FAR, epoch=epoch, state=state, nodes=nodes, **values
+        )
+
+    def job(self, status: str) -> None:
+        self.deployment(status, site=FAR, attempt=3)
+        until = timezone.now() + timedelta(hours=1)
+        self._create("Job", deployment_id=self.key, site=FAR, epoch=3, committed_until=until)
+
+
+def rows(key: str, *columns: str) -> dict[str, Any]:
+    """Return columns of the current instances by name."""
+    found = Allocation.objects.filter(deployment=key, current=True).values_list("name", *columns)
+    return {name: values[0] if len(values) == 1 else tuple(values) for name, *values in found}
+
+
+def due(key: str) -> str:
+    """Return the last word of the message that is due for the other site."""
+    message = message_due(Part.objects.get(deployment=key), timezone.now())
+    return message.behavior.rpartition("/")[2] if message else ""
+
+
+def stops(key: str, name: str) -> None:
+    assert ended(Allocation.objects.get(deployment=key, name=name, current=True), "stopped")
+
+
+# A case writes its rows, yields for the migration, and then checks what the engine makes of them.
+Case = Callable[[Earlier], Iterator[None]]
+
+
+def running_on_two_sites(old: Earlier) -> Iterator[None]:
+    old.deployment()
+    old.share("b", host="site.example", ports={"b": [{"public": 20000, "host": "node.example"}]})
+    old.allocation("a")
+    old.allocation("b", far=True)
+    yield
+    assert deployment_advance(old.key) == "Running"
+    assert rows(old.key, "pk", "desired", "attempt", "execution_id", "leased", "host") == {
+        "a": (f"{old.key}_a.a", "run", 1, f"{old.key}-a", False, ""),
+        "b": (f"{old.key}_b.b", "run", 1, f"{old.key}-b", True, "node.example"),
+    }
+    assert (due(old.key), Deployment.objects.get(pk=old.key).source) == ("state", "as submitted")
+
+
+def committing(old: Earlier) -> Iterator[None]:
+    old.deployment("Committing")
+    old.allocation("a", **UNBEGUN)
+    old.share("b", "committed")
+    yield
+    deployment_advance(old.key)
+    assert (due(old.key), rows(old.key, "desired", "execution_id")) == ("revert", {"a": ("retire", "")})
+    Part.objects.filter(deployment=old.key).update(state="ended")
+    stops(old.key, "a")
+    assert deployment_advance(old.key) == "Provisioning"
+    assert rows(old.key, "desired", "attempt") == {"a": ("run", 1), "b": ("run", 1)}
+
+
+def allocating(old: Earlier) -> Iterator[None]:
+    old.deployment("Committing")
+    old.allocation("a", **UNBEGUN)
+    old.share("b", "allocating")
+    old.allocation("b", far=True, **UNBEGUN | {"start_wanted": True})
+    yield
+    assert deployment_advance(old.key) == "Committing"
+    assert (due(old.key), rows(old.key, "desired")) == ("allocate", {"a": "run", "b": "run"})
+
+
+def starting_over(old: Earlier) -> Iterator[None]:
+    old.deployment("Provisioning")
+    old.allocation("a", stop_wanted=True)
+    old.share("b", "ended", lost_at=timezone.now())
+    old.allocation("b", far=True, status="terminated")
+    yield
+    stops(old.key, "a")
+    assert deployment_advance(old.key) == "Provisioning"
+    assert rows(old.key, "desired", "attempt", "node__site") == dict.fromkeys("ab", ("run", 2, ""))
+
+
+def updating_with_a_deleted_row(old: Earlier) -> Iterator[None]:
+    old.deployment("Updating", attempts_before={"b": 4})
+    old.allocation("a")
+    yield
+    assert deployment_advance(old.key) == "Updating"
+    assert rows(old.key, "status", "attempt") == {"a": ("running", 1), "b": ("pending", 5)}
+
+
+def updating_with_a_refused_start(old: Earlier) -> Iterator[None]:
+    old.deployment("Updating", attempt=2)
+    old.allocation("a")
+    old.share("b", "refused", epoch=2)
+    old.allocation("b", far=True, **UNBEGUN | {"start_wanted": True})
+    yield
+    assert deployment_advance(old.key) == "Updating"
+    assert (due(old.key), rows(old.key, "desired")) == ("revert", {"a": "run", "b": "retire"})
+
+
+def leaving_its_node(old: Earlier) -> Iterator[None]:
+    old.deployment()
+    old.allocation("a", stop_wanted=True, moves=True, status="completed")
+    old.allocation("b", stop_wanted=True, moves=True)
+    yield
+    stops(old.key, "b")
+    deployment_advance(old.key)
+    assert rows(old.key, "status", "attempt") == {"a": ("completed", 1), "b": ("pending", 2)}
+
+
+def restarting(old: Earlier) -> Iterator[None]:
+    old.deployment()
+    old.allocation("a", stop_wanted=True, restart_why="asked for by ann")
+    old.allocation("b", status="pending", attempt=2, restart_why="it failed", restart_at=timezone.now())
+    yield
+    found = Allocation.objects.filter(deployment=old.key)
+    assert [(row.stopping, row.restart_why) for row in found] == [
+        (True, "asked for by ann"),
+        (False, "it failed"),
+    ]
+    stops(old.key, "a")
+    assert rows(old.key, "status", "attempt") == dict.fromkeys("ab", ("pending", 2))
+
+
+def stopping_on_another_site(old: Earlier) -> Iterator[None]:
+    old.deployment()
+    old.share("b")
+    old.allocation("a")
+    old.allocation("b", far=True, stop_wanted=True)
+    yield
+    assert due(old.key) == "shutdown"
+
+
+def stopping(old: Earlier) -> Iterator[None]:
+    old.deployment("ShuttingDown", stop_wanted=True)
+    old.allocation("a", stop_wanted=True)
+    old.share("b", "reverting", stop_asked_at=timezone.now())
+    old.allocation("b", far=True)
+    yield
+    stops(old.key, "a")
+    assert (deployment_advance(old.key), due(old.key)) == ("ShuttingDown", "revert")
+
+
+def failing(old: Earlier) -> Iterator[None]:
+    old.deployment("ShuttingDown", stop_wanted=True, fail_wanted=True, reason="b has failed")
+    old.allocation("a", stop_wanted=True)
+    old.allocation("b", status="failed")
+    yield
+    stops(old.key, "a")
+    assert deployment_advance(old.key) == "Failed"
+    assert Deployment.objects.get(pk=old.key).reason == "b has failed"
+
+
+def two_shares_of_one_site(old: Earlier) -> Iterator[None]:
+    old.deployment(attempt=3)
+    old.share("b", "ended")
+    old.share("b", "allocated", epoch=2)
+    old.allocation("b", far=True)
+    old.share("a", "ended", epoch=3)
+    old.allocation("a")
+    yield
+    assert deployment_advance(old.key) == "Running"
+    assert list(Part.objects.filter(deployment=old.key).values_list("epoch", "state")) == [(2, "allocated")]
+    assert rows(old.key, "round")["b"] == 2
+
+
+def a_committed_job(old: Earlier) -> Iterator[None]:
+    old.job("Committing")
+    old.allocation("a", **UNBEGUN)
+    yield
+    assert deployment_advance(old.key) == "Committing"
+    assert rows(old.key, "desired", "round", "execution_id") == {"a": ("hold", 3, "")}
+
+
+def a_running_job(old: Earlier) -> Iterator[None]:
+    old.job("Running")
+    old.allocation("a")
+    old.allocation("b", status="terminated", stop_wanted=True)
+    yield
+    assert deployment_advance(old.key) == "Running"
+    assert rows(old.key, "desired", "round", "attempt") == {"a": ("run", 3, 1), "b": ("stop", 3, 1)}
+
+
+CASES: tuple[Case, ...] = (
+    running_on_two_sites,
+    committing,
+    allocating,
+    starting_over,
+    updating_with_a_deleted_row,
+    updating_with_a_refused_start,
+    leaving_its_node,
+    restarting,
+    stopping_on_another_site,
+    stopping,
+    failing,
+    two_shares_of_one_site,
+    a_committed_job,
+    a_running_job,
+)
+
+
+@contextmanager
+def earlier_tables() -> Iterator[Apps]:
+    """Give the tables of before the migration for the block."""
+    try:
+        yield MigrationExecutor(connection).migrate([BEFORE]).apps
+    finally:
+        executor = MigrationExecutor(connection)
+        executor.migrate(executor.loader.graph.leaf_nodes())
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.django_db(transaction=True)
+def test_the_engine_goes_on_from_every_state_of_the_earlier_release(subtests: pytest.Subtests) -> None:
+    here, far, owner = make_node(), make_node(), make_owner()
+    Node.objects.filter(pk=far.pk).update(site=FAR)
+    with earlier_tables() as tables:
+        begun = {case.__name__: case(Earlier(tables, case.__name__, owner.pk, here, far)) for case in CASES}
+        for steps in begun.values():
+            next(steps)
+    for name, steps in begun.items():
+        with subtests.test(name):
+            next(steps, None)
