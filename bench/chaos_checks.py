@@ -18,18 +18,22 @@ from workers.executors.docker.network import SPARE
 # Read in a process of its own: the site's database is never opened by hand in one that lives on.
 ROWS = """
 import json
-from django.db.models import Count
 from deployments.rules import states
-from deployments.models import Allocation, AllocationAttempt, Deployment
+from deployments.models import Allocation, AllocationAttempt, Deployment, Part
 from node.models import PortReservation, Reservation
 attempts = {}
-for row in AllocationAttempt.objects.order_by("allocation_id", "number").values_list(
+for row in AllocationAttempt.objects.order_by("number").values_list(
     "allocation_id", "number", "asked_at", "ended_at", "cause", "why"
 ):
-    attempts.setdefault(row[0], []).append([str(value) if value else value for value in row[1:]])
+    # The instances of one allocation count their attempts together.
+    of_allocation = attempts.setdefault(row[0].partition("~")[0], [])
+    of_allocation.append([str(value) if value else value for value in row[1:]])
+replaced = Allocation.objects.filter(current=False)
 print(json.dumps({
     "unfinished": list(Deployment.objects.exclude(status__in=states.TERMINAL).values_list("name", "status")),
     "allocations": list(Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", "status")),
+    "replaced but wanted": list(replaced.filter(desired__in=states.WANTED).values_list("pk", "desired")),
+    "parts": list(Part.objects.exclude(state=Part.State.ENDED).values_list("deployment", "state")),
     "leases": list(Allocation.objects.filter(lease_until__isnull=False).values_list("pk", flat=True)),
     "reservations": list(Reservation.objects.values_list("allocation_id", flat=True)),
     "ports": list(PortReservation.objects.values_list("allocation_id", flat=True)),
@@ -103,9 +107,8 @@ def left_over(world: World) -> list[str]:
             [f"folder {path.relative_to(world.home)}" for path in place.glob("*")] if place.is_dir() else []
         )
     found = rows(world)
-    for what in ("unfinished", "allocations", "leases", "reservations", "ports"):
-        faults += [f"row of {what}: {one}" for one in found[what]]
-    return faults + attempts(found["attempts"])
+    faults += attempts(found.pop("attempts"))
+    return faults + [f"row of {what}: {one}" for what, left in found.items() for one in left]
 
 
 def engine_restarts(found: Mapping[str, list[list[Any]]]) -> int:

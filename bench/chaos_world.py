@@ -180,7 +180,7 @@ class Watcher:
     def _look(self, client: docker.DockerClient) -> None:
         seen: dict[str, str] = {}
         for one in client.api.containers(filters={"label": "dms.allocation", "status": "running"}):
-            allocation = one["Labels"]["dms.allocation"]
+            allocation = one["Labels"]["dms.allocation"].partition("~")[0]  # whichever instance it is
             if allocation in seen:
                 self.doubles.append(f"{allocation}: {seen[allocation][:12]} and {one['Id'][:12]}")
             seen[allocation] = one["Id"]

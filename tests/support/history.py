@@ -38,7 +38,7 @@ def runs_on(engine: str, since_s: float, until_s: float, label: str) -> list[Run
         event = json.loads(line)
         marks, key, at = event["Actor"]["Attributes"], event["Actor"]["ID"], int(event["timeNano"])
         if event["Action"] == "start":
-            open_ones[key] = (at, marks.get(label, ""))
+            open_ones[key] = (at, marks.get(label, "").partition("~")[0])  # whichever instance it is
         elif key in open_ones:
             began, allocation = open_ones.pop(key)
             found.append(Run(began, at, allocation, engine, key))
