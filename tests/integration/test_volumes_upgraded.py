@@ -2,32 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from dmsweb.testbed.state import loaded
 from tests.support.people import Person
 from tests.support.require import require
-from tests.support.services import wait_for
-from tests.support.testbed import Bed, made
+from tests.support.testbed import made
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
-
-
-def upgrade(bed: Bed) -> None:
-    new, old = bed.sites
-    bed.cli("kill", old.name)
-    replace(loaded(bed.folder), older=0).save()
-    bed.cli("start", old.name)
-    for site, other in ((new, old), (old, new)):
-        site.cli("peers", "ping", other.did)
-    wait_for(
-        lambda: {site.read("/peers/")["items"][0]["version"] for site in bed.sites}.isdisjoint({"0.2.0"}),
-        what="both to know the releases",
-        timeout_s=120,
-    )
 
 
 def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
@@ -43,7 +26,7 @@ def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
         dora.cli("delete", dora.deploys("both", new)["id"])
         cleo.writes("early", old)
 
-        upgrade(bed)
+        bed.upgrade(old)
 
         assert cleo.writes("early") == (True, ["cleo"] * 2)
         assert cleo.get(f"/volumes/{cleo.volumes()['early']['id']}/files/").status_code == 200

@@ -17,15 +17,19 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from capabilities.rules.version import RELEASE
 from dmsweb.testbed.rules.plan import Plan
+from dmsweb.testbed.state import loaded
 from tests.support import forked
 from tests.support.require import require
+from tests.support.services import wait_for
 from tests.support.site import Site
 
 UP_TIMEOUT_S = 300.0
@@ -102,6 +106,16 @@ class Bed:
             for kind in ("sites", "workers")
         )
 
+    def upgrade(self, site: BedSite) -> None:
+        """Start the first site of an earlier release with this one; return when the others know its release."""
+        self.cli("kill", site.name)
+        replace(loaded(self.folder), older=len(self.sites) - self.sites.index(site) - 1).save()
+        self.cli("start", site.name)
+        for other in (one for one in self.sites if one is not site):
+            site.cli("peers", "ping", other.did)
+            other.cli("peers", "ping", site.did)
+            wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
+
     def mend(self) -> None:
         """Make every link whole and quick, and start what does not run."""
         status = self.cli("status")
@@ -112,6 +126,10 @@ class Bed:
         for site in (*status["sites"], *status["workers"]):
             if site["state"] != "ready" or bool(site["docker"]) != site["engine"]:
                 self.cli("start", site["name"])
+
+
+def _knows_release(site: BedSite, other: BedSite) -> bool:
+    return any((row["did"], row["version"]) == (other.did, RELEASE) for row in site.read("/peers/")["items"])
 
 
 @contextmanager

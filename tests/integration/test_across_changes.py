@@ -1,0 +1,192 @@
+"""Stop and start, moves to a busy site, and replacing, on other sites. The engines are the judge."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import docker
+import pytest
+
+from capabilities.rules.numbers import NUMBERS
+from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, written
+from tests.support.history import runs_on, twice
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, BedSite
+from workers.executors.base import LABEL
+
+pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+TALKS = WEB["execution"] | {"cmd": ["sh", "-c", "trap exit TERM; echo it runs; sleep 900 & wait"]}
+SERVICE = WEB | {"execution": TALKS}
+REDEPLOY = {"failure_recovery": "redeploy"}
+PATIENCE_S = 120
+
+
+def services(**nodes: dict[str, Any]) -> dict[str, Any]:
+    """Return an ensemble with one service on each node, of the node's name."""
+    return {
+        "version": "V1",
+        "allocations": dict.fromkeys(nodes, SERVICE),
+        "nodes": {name: {"allocations": [name], **spec} for name, spec in nodes.items()},
+    }
+
+
+def on(site: BedSite) -> dict[str, str]:
+    return {"peer": peer_of(site)}
+
+
+def containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
+    """Return site, id and start time of a deployment's running containers, by the name of their allocation."""
+    found: dict[str, list[tuple[str, str, str]]] = {}
+    for site in bed.sites:
+        with closing(docker.DockerClient(site.docker)) as engine:
+            marked = {"label": f"{LABEL}.deployment={key}"}
+            for one in engine.containers.list(filters=marked, ignore_removed=True):
+                name = one.labels[f"{LABEL}.allocation"].partition("~")[0].rpartition(".")[2]
+                found.setdefault(name, []).append((site.name, one.id, one.attrs["State"]["StartedAt"]))
+    return found
+
+
+def places(bed: Bed, key: str) -> dict[str, list[str]]:
+    return {name: [one[0] for one in found] for name, found in containers(bed, key).items()}
+
+
+def shown(site: BedSite, key: str) -> dict[str, str]:
+    """Return the status of each allocation, as people see it."""
+    rows = site.ask("/dms/node/deployment/info", ID=key)["Allocations"]
+    return {row["name"].rpartition(".")[2]: row["status"] for row in rows}
+
+
+def becomes(site: BedSite, key: str, **wanted: str) -> None:
+    """Wait until a deployment is Running, and these allocations have these statuses."""
+    wait_for(
+        lambda: wanted.items() <= shown(site, key).items() and status(site, key) == "Running",
+        what=str(wanted),
+        timeout_s=PATIENCE_S,
+    )
+
+
+def stays(bed: Bed, *keys: str) -> None:
+    """Watch deployments of the first site for longer than a part takes to count as lost: nothing may change."""
+    before = {key: containers(bed, key) for key in keys}
+    until = time.monotonic() + NUMBERS.share_lost_s + 3 * NUMBERS.sites_sweep_s
+
+    def watched() -> bool:
+        for key in keys:
+            assert containers(bed, key) == before[key]
+            assert shown(bed.sites[0], key) == dict.fromkeys(before[key], "running")
+            assert status(bed.sites[0], key) == "Running"
+        return time.monotonic() > until
+
+    wait_for(watched, what="the end of the watch", timeout_s=PATIENCE_S, every_s=2)
+
+
+@pytest.fixture
+def bed(idle: Bed) -> Iterator[Bed]:
+    """Three idle sites. Afterwards nothing may be left on them, and nothing may have run twice."""
+    before, began = [held(site) for site in idle.sites], time.time()
+    yield idle
+    idle.mend()
+    for row in idle.sites[0].read("/deployments/")["items"]:
+        if row["status"] not in {"Completed", "Failed"}:
+            shut(idle.sites[0], row["id"])
+    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=90)
+    until = time.time()
+    runs = [run for site in idle.sites for run in runs_on(site.docker, began, until, f"{LABEL}.allocation")]
+    assert runs and twice(runs) == []
+
+
+def test_a_service_that_is_stopped_and_started_on_another_site_runs_once(bed: Bed, tmp_path: Path) -> None:
+    one, two, _ = bed.sites
+    free = services(keep=on(one), a=REDEPLOY) | {"spread": True}
+    pinned = services(keep=on(one), a=on(two) | REDEPLOY)
+    keys = [deploy(one, written(tmp_path, tree))["id"] for tree in (free, pinned)]
+    before = {key: (places(bed, key), containers(bed, key)["keep"]) for key in keys}
+    for key in keys:
+        one.cli("stop", key, "a")
+    for key in keys:
+        becomes(one, key, a="terminated")
+        assert places(bed, key) == {"keep": [one.name]}
+        one.cli("start", key, "a")
+    for key in keys:
+        becomes(one, key, a="running")
+        assert (places(bed, key), containers(bed, key)["keep"]) == before[key]
+    stays(bed, *keys)
+
+
+def test_a_guest_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
+    one, two, three = bed.sites
+    tree = services(mover={}, keeper=on(two)) | {"exclude_peers": [peer_of(three)], "weights": {"price": 100}}
+    later = (time.gmtime().tm_hour + 12) % 24
+    closed = {"zone": "UTC", "own": [], "open": [{"from": f"{later:02}:00", "to": f"{later:02}:05"}]}
+    two.cli("capability", "--price", "1 EUR")
+    try:
+        key = deploy(one, written(tmp_path, tree))["id"]
+        assert places(bed, key) == {"mover": [one.name], "keeper": [two.name]}
+        keeper = containers(bed, key)["keeper"]
+        one.cli("preferences", "--set", f"guest_hours={json.dumps(closed)}")
+        moves_beside(bed, key, two, keeper)
+    finally:
+        one.cli("preferences", "--set", "guest_hours=")
+        two.cli("capability", "--price", "")
+    stays(bed, key)
+
+
+def test_what_a_lost_site_had_moves_to_a_site_that_runs_another_part(bed: Bed, tmp_path: Path) -> None:
+    one, two, three = bed.sites
+    tree = services(mover=REDEPLOY, keeper=on(two))
+    two.cli("capability", "--price", "1 EUR")
+    try:
+        more = {"exclude_peers": [peer_of(one)], "weights": {"price": 100}}
+        key = deploy(one, written(tmp_path, tree | more))["id"]
+    finally:
+        two.cli("capability", "--price", "")
+    assert places(bed, key) == {"mover": [three.name], "keeper": [two.name]}
+    keeper = containers(bed, key)["keeper"]
+    bed.cli("partition", "site1,site2|site3")
+    moves_beside(bed, key, two, keeper)
+    bed.mend()
+    stays(bed, key)
+
+
+def moves_beside(bed: Bed, key: str, site: BedSite, keeper: object) -> None:
+    """Wait until `mover` runs on the site of `keeper`, which must not notice."""
+    one = bed.sites[0]
+
+    def arrived() -> bool:
+        assert (containers(bed, key)["keeper"], shown(one, key)["keeper"]) == (keeper, "running")
+        return places(bed, key).get("mover") == [site.name]
+
+    wait_for(arrived, what="the move", timeout_s=PATIENCE_S, every_s=1)
+    becomes(one, key, mover="running", keeper="running")
+    for name in ("mover", "keeper"):
+        assert one.cli("logs", key, name).stdout.endswith("it runs\n")
+
+
+def test_a_part_on_a_full_site_is_replaced_only_by_one_that_can_run(bed: Bed, tmp_path: Path) -> None:
+    one, two, _ = bed.sites
+    cores = two.json("resources")["onboarded"]["cpu_cores"]
+    port = {"ports": [{"public": 20083, "private": 80, "allocation": "web"}]}
+
+    def version(**execution: Any) -> str:
+        web = SERVICE | {"resources": WEB["resources"] | {"cpu": {"cores": cores}}}
+        allocations = {"web": web | {"execution": TALKS | execution}}
+        tree = services(web=on(two) | port) | {"allocations": allocations, "metadata": {"name": "replaced"}}
+        return written(tmp_path, tree)
+
+    old = deploy(one, version())["id"]
+    before = containers(bed, old)
+
+    failed = deploy(one, version(image="dms.local/missing:1", pull_policy="never"), "--replace", ok=False)
+    assert failed["status"] == "Failed"
+    assert "dms.local/missing:1" in failed["reason"] and f"({old[:8]}) keeps running" in failed["reason"]
+    assert (containers(bed, old), status(one, old)) == (before, "Running")
+
+    new = deploy(one, version(cmd=[*TALKS["cmd"], "second"]), "--replace")["id"]
+    assert (places(bed, old), status(one, old)) == ({}, "Completed")
+    assert places(bed, new) == {"web": [two.name]}
+    assert held(two)[0][1]["cpu_cores"] == cores
