@@ -29,9 +29,9 @@ from node.machine.rules.resources import (
 NOTHING: Final = Resources()
 # These hold disk space without a line in the ledger. Each comes with the command that shows it.
 STORED: Final = {
-    "volumes": "volume list",
-    "images": "image list",
-    "kept_containers": "get allocations --sort=-kept_bytes",
+    "volumes": f"{DMS} volume list",
+    "images": f"{DMS} image list",
+    "kept_containers": f"{DMS} get allocations --sort=-kept_bytes",
 }
 
 
@@ -199,7 +199,7 @@ def _beside_data(gap: Reason, view: LedgerView) -> Reason:
         return gap
     sizes = ", ".join(f"{name.replace('_', ' ')} hold {show_bytes(size)}" for name, size in held.items())
     names = " and ".join(held).replace("kept_containers", "stopped deployments")
-    commands = ", ".join(f"{DMS} {STORED[name]}" for name in held)
+    commands = ", ".join(STORED[name] for name in held)
     return replace(
         gap,
         message=f"{gap.message}; {sizes}",

@@ -79,7 +79,9 @@ def test_an_embedded_broker_that_listens_has_a_password_that_no_argument_shows(
         broker_url(home)
 
 
-def test_what_libpq_is_to_know_stands_in_the_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_libpq_is_to_know_stands_in_the_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # A home with a key adds its name, and an earlier test may have given the session's home a key.
+    monkeypatch.setattr("dmsweb.settings.DMS_HOME", Home(tmp_path / "home"))
     silent = {
         "connect_timeout",
         "tcp_user_timeout",
@@ -93,7 +95,6 @@ def test_what_libpq_is_to_know_stands_in_the_address(monkeypatch: pytest.MonkeyP
     options = _databases()["default"]["OPTIONS"]
     assert (options["sslmode"], options["sslrootcert"]) == ("verify-full", "/etc/db.pem")
     assert options["connect_timeout"] == "3"
-    # The home names itself once it has a key, which an earlier test may have made.
-    assert set(options) - {"fallback_application_name"} == {"sslmode", "sslrootcert", *silent}
+    assert set(options) == {"sslmode", "sslrootcert", *silent}
     monkeypatch.setenv("DATABASE_URL", DATABASE)
     assert set(_databases()["default"]["OPTIONS"]) == silent

@@ -211,7 +211,7 @@ def test_only_a_site_that_runs_predecessors_and_knows_the_member_is_told(
     request, peer = BidRequest.objects.get(deployment=new), Peer.objects.get()
     peer.version = "0.3.0"
     told = {"Predecessors": [old.pk], "Person": person_key(here.root.did, peer.did)}
-    assert rounds.share_of_request(request, peer) == request.request | told
+    assert rounds.request_for(request, peer) == request.request | told
     assert not told.keys() & request.request.keys()  # which is what gossip publishes
     peer.version = "0.2.0"
-    assert rounds.share_of_request(request, peer) == request.request
+    assert rounds.request_for(request, peer) == request.request

@@ -187,7 +187,7 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
     asked = []
 
     def asks(request: BidRequest, peer: Peer) -> None:
-        asked.append((peer, len(network.waves), "Predecessors" in rounds.share_of_request(request, peer)))
+        asked.append((peer, len(network.waves), "Predecessors" in rounds.request_for(request, peer)))
         close_old_connections()
 
     monkeypatch.setattr(waves, "NUMBERS", replace(NUMBERS, sample_wave_s=60.0))
