@@ -70,6 +70,8 @@ PLAIN: Final = frozenset(vars(logging.makeLogRecord({}))) | {
     "taskName",
     "color_message",  # uvicorn's coloured copy of the message
 }
+# With this extra of this logger, Celery repeats the message and the traceback of a failed task.
+REPEATED: Final = ("celery.app.trace", "data")
 
 
 class Writer:
@@ -97,6 +99,8 @@ def document(record: logging.LogRecord) -> dict[str, Any]:
         line["node"] = Writer.node
     line |= bound()
     for name, value in vars(record).items():
+        if (record.name, name) == REPEATED:
+            continue
         if name not in PLAIN and name not in line and not name.startswith("_"):
             line[name] = hidden(str(value)) if isinstance(value, str) or not _plain(value) else value
     if record.exc_info and (full := disk_full(record.exc_info[1])):

@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from celery import Celery
 
 from capabilities.rules.full_disk import disk_full
 from capabilities.rules.refusal import Refusal
@@ -70,3 +71,15 @@ def test_a_log_line_says_it_in_a_sentence_instead_of_a_traceback() -> None:
     assert "exception" not in line
     assert line["message"].startswith("measuring a volume: the disk that holds ")
     assert json.dumps(line)
+
+
+def test_a_task_that_meets_a_full_disk_logs_no_traceback(caplog: pytest.LogCaptureFixture) -> None:
+    @Celery(set_as_current=False).task(shared=False)
+    def write() -> None:
+        raise full_table()
+
+    write.apply()
+    (record,) = [one for one in caplog.records if one.exc_info]
+    line = document(record)
+    assert "the disk that holds " in line["message"]
+    assert "Traceback" not in json.dumps(line)
