@@ -10,7 +10,7 @@ from docker import DockerClient
 from docker.errors import ImageNotFound
 
 from capabilities.rules.numbers import Numbers
-from node.image.services import image_pull_ask
+from node.image.services import image_delete_ask, image_pull_ask
 from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import volume_measured, volume_mounted
@@ -149,3 +149,18 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress
     assert "does not fit" in told and "volumes hold 2" in told and "image list" in told
+
+
+def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deployment(
+    node: Node, pulled: Callable[[str], Image], docker_client: DockerClient
+) -> None:
+    row = pulled("left")
+    container = docker_client.containers.create(row.image_id, labels={"dms.node": node.identity.did})
+    try:
+        image_delete_ask(row)
+        cleaning.turn(node)
+        assert there(docker_client, row)
+    finally:
+        container.remove()
+    cleaning.turn(node)
+    assert not there(docker_client, row)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -71,10 +71,7 @@ def turn(node: Node, lacking: int = 0) -> int:
     if stock is None or not state.get("available"):
         return 0
     seen, stored = _record(node, stock)
-    wanted = set(Image.objects.filter(node=node, delete_wanted=True).values_list("image_id", flat=True))
-    for key in wanted & {one.key for one in stored if one.busy}:
-        image_kept(node, key)  # something has begun to use it since
-        wanted.remove(key)
+    wanted = _wanted_gone(node, seen)
     due = expendable(
         stored,
         now=timezone.now(),
@@ -88,6 +85,25 @@ def turn(node: Node, lacking: int = 0) -> int:
     if freed or wanted:
         _record(node, stock)
     return freed
+
+
+def _wanted_gone(node: Node, seen: Sequence[Seen]) -> set[str]:
+    """Return the images that people have asked to delete, and that can go now.
+
+    A request ends if something has begun to use the image since. It waits for the node's own ended containers: those
+    of a deleted deployment go a moment after it.
+    """
+    wanted = set(Image.objects.filter(node=node, delete_wanted=True).values_list("image_id", flat=True))
+    if not wanted:
+        return wanted
+    used = asked_for(images_used_on(node), _names(seen)) | {one.image_id for one in seen if one.containers}
+    for key in wanted & used:
+        image_kept(node, key)
+    return wanted - used - {one.image_id for one in seen if one.busy}
+
+
+def _names(seen: Iterable[Seen]) -> dict[str, tuple[str, ...]]:
+    return {one.image_id: (*one.names, *one.digests) for one in seen}
 
 
 def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
@@ -121,7 +137,7 @@ def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
 
     An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
     """
-    names = {one.image_id: (*one.names, *one.digests) for one in seen}
+    names = _names(seen)
     asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
     return [
         Stored(

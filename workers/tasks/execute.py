@@ -13,10 +13,11 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.logger.rules.context import about
 from node.machine.services.hardware import record_facts, record_sample
-from node.models import Node
+from node.machine.services.ledger import IMAGES
+from node.models import Image, Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
-from node.wake import node_queue
+from node.wake import node_queue, wake
 from workers.allocation import reconciliation
 from workers.allocation import services as run
 from workers.allocation.disks import enforce_disk, relieve_disk
@@ -109,7 +110,10 @@ def clean_up(deployment_id: str) -> None:
 @NETWORKS()
 def remove_unwanted() -> None:
     """Remove the kept containers that nobody can start again, without waiting for the next comparison."""
-    reconciliation.unwanted_remove(local_node())
+    node = local_node()
+    reconciliation.unwanted_remove(node)
+    if Image.objects.filter(node=node, delete_wanted=True).exists():
+        wake(IMAGES, queue=node_queue(node.pk))  # the request may have waited for these containers
 
 
 @shared_task
