@@ -8,7 +8,7 @@ import pytest
 from playwright.sync_api import Browser
 
 from tests.e2e.browser import Visitor, chromium, log_in, visitor
-from tests.e2e.working import leave_nothing, onboard_when_free
+from tests.e2e.working import free_the_disk, leave_nothing, onboard_when_free
 from tests.support.site import Site, running_site
 
 QUICK = {
@@ -17,6 +17,8 @@ QUICK = {
     "DMS_EXEC_RECHECK_S": "0.4",
     # Workloads that use too much memory are noticed soon. To look every second would keep a processor busy.
     "DMS_ALLOCATION_SAMPLE_S": "3",
+    # A built image is listed soon, so that it can go with its module.
+    "DMS_IMAGE_LOOK_S": "5",
     "DMS_ONBOARD_MIN_SHARE_PERCENT": "1",
     "DMS_DOWNLOAD_HOSTS": "127.0.0.1",
 }
@@ -45,6 +47,7 @@ def site(shared_site: Site) -> Iterator[Site]:
     onboard_when_free(shared_site)
     yield shared_site
     leave_nothing(shared_site)
+    free_the_disk(shared_site)
 
 
 @pytest.fixture(scope="module")

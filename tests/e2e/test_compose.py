@@ -14,7 +14,7 @@ import pytest
 from docker import DockerClient
 
 from tests.e2e.test_examples import allocations, answered, log_of, public_port, settled
-from tests.e2e.working import shut_down
+from tests.e2e.working import built_image, shut_down
 from tests.support.require import ROOT, require
 from tests.support.services import free_port, wait_for
 from tests.support.site import Site
@@ -247,8 +247,12 @@ def test_an_image_is_built_where_it_runs_and_its_log_shows_that(
         assert all(text.endswith("made\n") for text in texts)
     finally:
         shut_down(onboarded, key)
-        for image in docker_client.images.list("dms-build.local/web"):
-            docker_client.images.remove(image.tags[0])
+    # The stopped containers keep their image until the deployment is deleted.
+    image = built_image(onboarded, "dms-build.local/web")
+    assert "is used by" in onboarded.cli("image", "delete", image["Name"], check=False).stderr
+    onboarded.ask("/dms/node/deployment/delete", ID=key)
+    onboarded.ask("/dms/node/image/delete", Name=image["Name"])
+    wait_for(lambda: not docker_client.images.list(image["Name"]), timeout_s=60, what="the image to go")
 
 
 AS_PEOPLE_EXPECT = """

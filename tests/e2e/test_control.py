@@ -44,7 +44,6 @@ def clean(live: Site) -> Iterator[None]:
         resources = live.json("resources")
         return bool(resources["free"] == resources["onboarded"])
 
-    # Deleted volumes of an earlier module are measured once more.
     wait_for(free, timeout_s=working.PATIENCE_S, what="the whole offer", every_s=1)
 
 

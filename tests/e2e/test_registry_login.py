@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from docker import DockerClient
 
-from tests.e2e.working import IMAGE
+from tests.e2e.working import IMAGE, built_image
 from tests.integration.docker_registry import Registry, registry
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -52,8 +52,7 @@ def test_who_has_logged_in_at_a_registry_runs_its_images(
     deploy = ("deploy", "-f", str(tmp_path / "compose.yaml"), "--name", "on-private", "--wait")
     assert site.cli(*deploy).returncode == 0
     wait_for(lambda: "built\n" in site.cli("logs", "on-private").stdout, what="its log", every_s=0.5)
-    for built in docker_client.images.list("dms-build.local/private"):
-        docker_client.images.remove(built.tags[0])
+    built_image(site, "dms-build.local/private")
     assert site.cli("image", "pull", image).returncode == 0
     site.cli("registry", "logout", guarded.host)
     assert "no logins" in site.cli("registry", "list").stdout

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import IMAGE, leave_nothing, reached, shut_down
+from tests.e2e.working import IMAGE, built_image, leave_nothing, reached, shut_down
 from tests.support.git_server import git, serving
 from tests.support.require import require
 from tests.support.site import Site
@@ -46,6 +46,7 @@ def test_a_compose_file_builds_from_a_repository(site: Site, address: str, tmp_p
     key = str(site.json("deploy", "-f", str(tmp_path / "compose.yaml"))["id"])
     reached(site, key, "Running")
     assert site.cli("exec", key, "--", "cat", "/made").stdout == "trained from git\n"
+    built_image(site, "-web")
     shut_down(site, key)  # the next test needs the whole offer
 
 

@@ -14,7 +14,9 @@ from typing import Any
 import docker
 import httpx
 
+from deployments.files.rules.bundle import FILES_VOLUME
 from deployments.rules.states import TERMINAL
+from node.machine.rules.ledger import STORED
 from tests.support.services import wait_for
 from tests.support.site import Site
 
@@ -65,6 +67,46 @@ def leave_nothing(site: Site) -> None:
     site.ask("/dms/node/deployment/prune", All=True, AllOwners=True)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
         site.ask("/dms/node/volume/delete", Name=volume["Name"])
+
+
+def free_the_disk(site: Site) -> None:
+    """Delete the uploaded files and the images of a site without deployments, and wait until nothing holds its disk."""
+
+    def free() -> bool:
+        # The node lists uploaded files only after it has measured them.
+        uploaded = list(site.home.glob(f"work/volumes/*/{FILES_VOLUME}"))
+        volumes = site.ask("/dms/node/volume/list")["Volumes"]
+        for volume in volumes:
+            site.ask("/dms/node/volume/delete", ID=volume["ID"], Name=volume["Name"])
+        images = images_brought(site)
+        for image in images:
+            site.cli("image", "delete", image["ID"], check=False)  # the last request may be done by now
+        return not (uploaded or volumes or images) and not stored_bytes(site)
+
+    wait_for(free, timeout_s=PATIENCE_S, what="a free disk", every_s=1)
+
+
+def stored_bytes(site: Site) -> int:
+    """Return the disk space that volumes, images and kept containers hold."""
+    resources = site.json("resources")
+    return sum(int(resources[name]["disk_bytes"]) for name in STORED)
+
+
+def images_brought(site: Site, search: str = "") -> list[dict[str, Any]]:
+    """Return the images that the site has pulled or built, as of its last look at the engine."""
+    listed = site.ask("/dms/node/image/list", Search=search)["Images"]
+    return [image for image in listed if image["Brought"] and image["ID"]]
+
+
+def built_image(site: Site, name: str) -> dict[str, Any]:
+    """Wait until the site lists the image that it has built. From then on `free_the_disk` finds it."""
+    (image,) = wait_for(
+        lambda: images_brought(site, name),
+        timeout_s=PATIENCE_S,
+        what=f"the image {name}",
+        every_s=LOOK_EVERY_S,
+    )
+    return image
 
 
 def ensemble(
