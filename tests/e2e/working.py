@@ -14,7 +14,7 @@ from typing import Any
 import docker
 import httpx
 
-from deployments.files.rules.bundle import FILES_VOLUME
+from deployments.formats.bundle import FILES_VOLUME
 from deployments.rules.states import TERMINAL
 from node.machine.rules.ledger import STORED
 from tests.support.services import wait_for
