@@ -93,7 +93,9 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         begun = begun_at(deployment)
         ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
-    return _with_round(deployment, facts) if deployment.attempt and facts.missing else facts
+    # An instance may go missing again within this step.
+    placing = facts.missing or facts.status is Status.UPDATING
+    return _with_round(deployment, facts) if deployment.attempt and placing else facts
 
 
 def _instances(deployment: Deployment, now: datetime) -> Iterator[Instance]:

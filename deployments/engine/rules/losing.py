@@ -24,8 +24,10 @@ def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
     begun = (one for one in facts.live if one.site and one.desired is not Desired.HOLD)
     for site, there in grouped(begun, lambda one: one.site).items():
         part = facts.parts[site]
-        starts = part.observed_generation < part.generation or any(
-            one.leased and (facts.launching or not redeploys(facts, one)) for one in there
+        # Requests for its state renew the lease only if no instance keeps that for ever.
+        lasting = [redeploys(facts, one) for one in there if one.leased]
+        starts = part.observed_generation < part.generation or (
+            bool(lasting) and (facts.launching or not any(lasting))
         )
         silent = now - part.heard_at
         if part.lost_at is None and silent > patience(starts=starts):

@@ -46,7 +46,8 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     """
     if not facts.missing or any(one.desired is Desired.HOLD for one in facts.instances):
         return ()
-    if any(awaited(part, now) and part.lost_at is None and not part.refusal for part in facts.parts.values()):
+    answering = (part for part in facts.parts.values() if not (part.lost_at or part.tries or part.refusal))
+    if any(awaited(part, now) for part in answering):
         return ()
     leaving = {one.node for one in facts.live if one.retired and one.current}
     if leaving and facts.launching:
