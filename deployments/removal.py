@@ -27,6 +27,7 @@ from deployments.models import (
     Part,
 )
 from deployments.open.publishing import publications_end
+from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
@@ -70,6 +71,7 @@ def _mark(keys: list[str], actor: str) -> int:
         Deployment.objects.filter(pk__in=[row.pk for row in rows]).update(delete_wanted=True)
         publications_end(rows)
         kept_drop(deployment_id__in=[row.pk for row in rows])
+        parts_retire(rows, timezone.now())
         # An instance that never began still has the count of the attempts before it.
         begun = Allocation.objects.filter(deployment__in=rows).filter(
             ~Q(execution_id="") | Q(started_at__isnull=False)
@@ -120,7 +122,7 @@ def take_away(removed: Callable[[str], None]) -> int:
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
     # Keep the rows while a site has to be told to stop its part; after some hours it stops on its own.
     since = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s)
-    untold = Part.objects.filter(state=Part.State.REVERTING, stop_asked_at__gt=since)
+    untold = Part.objects.filter(stop_asked_at__gt=since).exclude(SETTLED)
     marked = marked.exclude(pk__in=untold.values("deployment"))
     # Keep a job until its orchestrator knows that it has ended, or that site would start it again on another node.
     unheard = Job.objects.filter(over=False, confirmed_at__gt=since)

@@ -6,39 +6,27 @@ Release 0.3 sends the whole wanted part (`part_accept`). Earlier ones commit and
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from django.db import transaction
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import allocations_stop
-from deployments.bids.rules.request import runtime_of
-from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.predecessors import verified_predecessors
-from deployments.engine import instances
+from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, locked
-from deployments.engine.wishes import reopen
 from deployments.ensemble import parse_document
-from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.services.commit import commit_placement, promise_again
-from deployments.quota.services import demand_in, enforce
+from deployments.placement.services.commit import promise_again
 from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.remote.services import jobs
 from deployments.rules import states
 from deployments.rules.failures import REFUSED
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.rules.versions import narrowed
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
-from deployments.version.services import version_add, version_create
-from deployments.volume.remote.selectors import demand_stored
-from node.models import Node
 
 
 def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deployment:
@@ -51,19 +39,19 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
         deployment, job = _known(invoker, asked)
         if deployment is not None and job is not None and asked.generation <= job.generation:
             return deployment
-        rows = {(row.name, row.round): row for row in _rows(deployment)}
-        new = [one for one in asked.instances if one.desired is Desired.HOLD and one.key not in rows]
-        for number in sorted({one.round for one in new}):
-            held = [one for one in new if one.round == number]
-            deployment = _hold(invoker, deployment, asked, ensemble, number, held, now)
+        had = _take_wishes(invoker, deployment, asked, now) if deployment else set()
+        rounds: dict[int, list[WantedInstance]] = {}
+        for one in asked.instances:
+            if one.desired is Desired.HOLD and one.key not in had:
+                rounds.setdefault(one.round, []).append(one)
+        for number in sorted(rounds):
+            deployment = admission.admit(invoker, deployment, asked, ensemble, number, rounds[number], now)
         if deployment is None:
             raise jobs.not_found(asked.ensemble_id)
-        job_values = {"epoch": asked.epoch, "generation": asked.generation, "lease_s": asked.lease_s}
-        Job.objects.filter(pk=deployment.pk).update(**job_values, over=False)
-        _take_wishes(invoker, deployment, asked, rows, now)
-        if ensemble is not None and not deployment.stopping:
-            version_add(deployment, ensemble, author=invoker.did)
-        if deployment.completed_at is None and all(one.desired is Desired.STOP for one in asked.instances):
+        Job.objects.filter(pk=deployment.pk).update(
+            epoch=asked.epoch, generation=asked.generation, over=False
+        )
+        if deployment.completed_at is None and all(one.desired in states.UNWANTED for one in asked.instances):
             stop_ask(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
         advance_without_bids(deployment)
@@ -96,7 +84,7 @@ def job_commit(invoker: Identity, asked: CommitRequest, now: datetime) -> Deploy
         ]
         if deployment is not None:
             deployment.instances.update(desired=Desired.RETIRE)
-        deployment = _hold(invoker, deployment, asked, ensemble, asked.nonce, held, now)
+        deployment = admission.admit(invoker, deployment, asked, ensemble, asked.nonce, held, now)
         Job.objects.filter(pk=deployment.pk).update(epoch=asked.epoch, generation=0, lease_s=0, over=False)
         advance_without_bids(deployment)
     return deployment
@@ -141,105 +129,18 @@ def _known(invoker: Identity, asked: PartOf) -> tuple[Deployment | None, Job | N
     if job.epoch > asked.epoch:
         raise jobs.stale(asked.epoch, job.epoch)
     if job.epoch < asked.epoch and deployment.status not in states.TERMINAL:
-        raise _ending(job.epoch)  # the answer to its next report ends it
+        raise jobs.ending(job.epoch)  # the answer to its next report ends it
     return deployment, job
 
 
-def _ending(epoch: int) -> Refusal:
-    detail = f"the job of round {epoch} is being stopped"
-    return Refusal("previous_epoch_ending", detail, status=409, hint="ask again in a moment")
-
-
-def _rows(deployment: Deployment | None) -> QuerySet[Allocation]:
-    return deployment.instances.select_related("node") if deployment else Allocation.objects.none()
-
-
-def _hold(
-    invoker: Identity,
-    deployment: Deployment | None,
-    asked: PartOf,
-    ensemble: Ensemble | None,
-    nonce: int,
-    held: Sequence[WantedInstance],
-    now: datetime,
-) -> Deployment:
-    """Commit the new instances of one round, for which this site must have bid. Return the job, which may be new."""
-    nodes = (
-        {name: node.name for node in ensemble.nodes.values() for name in node.allocations} if ensemble else {}
-    )
-    if ensemble is None or not all(one.name in nodes for one in held):
-        raise Refusal("invalid_request", "Ensemble does not have every allocation of Instances", status=400)
-    bid_for = narrowed(ensemble, [one.name for one in held], {})
-    peers = {nodes[one.name]: one.peer for one in held}
-    providers, request = jobs.bids_take(invoker, jobs.Asked(asked.ensemble_id, nonce, peers), bid_for, now)
-    demand_stored(invoker, asked.volumes)
-    demand = replace(demand_of(ensemble), lasts_s=runtime_of(request.request))  # the ensemble does not say it
-    predecessors = verified_predecessors(request, asked.person)
-    enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
-    if deployment is not None and deployment.delete_wanted:
-        deployment.delete()
-        deployment = None
-    if deployment is None:
-        deployment = _create(invoker, asked, ensemble, next(iter(providers.values())), now)
-    else:
-        _go_on(deployment, asked, now)
-        version_add(deployment, ensemble, author=invoker.did)
-    deployment.attempt, deployment.predecessors = held[0].round, predecessors
-    deployment.demand, deployment.only_tasks = demand.document(), ensemble.only_tasks
-    deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks"])
-    commit_placement(deployment, bid_for, providers, None, attempts={one.name: one.attempts for one in held})
-    Job.objects.filter(pk=deployment.pk).update(
-        committed_until=now + timedelta(seconds=NUMBERS.commit_lifetime_s)
-    )
-    record(deployment, "commit", f"committed for {invoker}", actor=invoker.did)
-    return deployment
-
-
-def _create(invoker: Identity, asked: PartOf, ensemble: Ensemble, node: Node, now: datetime) -> Deployment:
-    deployment = Deployment.objects.create(
-        id=asked.ensemble_id,
-        version=version_create(asked.ensemble_id, 1, ensemble, author=invoker.did),
-        owner=invoker,
-        orchestrator=node,
-        site=invoker.did,
-        person=asked.person,
-        name=(asked.name or ", ".join(ensemble.allocations))[:60],
-        metadata=dict(ensemble.metadata),
-        status=states.COMMITTING,
-        deadline_at=_deadline(asked, now),
-    )
-    next_at = now + timedelta(seconds=NUMBERS.job_report_s)
-    Job.objects.create(
-        deployment=deployment, site=invoker.did, epoch=asked.epoch, confirmed_at=now, next_at=next_at
-    )
-    return deployment
-
-
-def _deadline(asked: PartOf, now: datetime) -> datetime:
-    return asked.deadline or now + timedelta(seconds=NUMBERS.deployment_deadline_s)
-
-
-def _go_on(deployment: Deployment, asked: PartOf, now: datetime) -> None:
-    """Let a job take more work: open it again if it has ended, and refuse for a moment if it is ending."""
-    if deployment.completed_at is not None:
-        reopen(deployment, _deadline(asked, now))
-        Job.objects.filter(pk=deployment.pk).update(lapsed=False, confirmed_at=now)
-    elif deployment.stopping:
-        raise _ending(asked.epoch)
-    deployment.deadline_at, deployment.person = _deadline(asked, now), deployment.person or asked.person
-    deployment.save(update_fields=["deadline_at", "person"])
-
-
 def _take_wishes(
-    invoker: Identity,
-    deployment: Deployment,
-    asked: PartRequest,
-    rows: Mapping[tuple[str, int], Allocation],
-    now: datetime,
-) -> None:
-    """Give the instances that the job had their wishes. A wish only moves on, so what this site has ended stays so."""
+    invoker: Identity, deployment: Deployment, asked: PartRequest, now: datetime
+) -> set[tuple[str, int]]:
+    """Give the instances that the job has their wishes; return their names and rounds."""
+    rows = {(row.name, row.round): row for row in deployment.instances.select_related("node").defer("spec")}
     wishes = {one.key: one for one in asked.instances}
     changes: dict[Desired, list[str]] = {}
+    leases: dict[bool, list[str]] = {}
     again: list[Allocation] = []
     for key, row in rows.items():
         wish, had = wishes.get(key), Desired(row.desired)
@@ -248,7 +149,9 @@ def _take_wishes(
         elif wish and starts_again(had, row.attempt, wish.desired, wish.desired_attempt):
             again.append(row)
         if wish and wish.leased != row.leased:
-            Allocation.objects.filter(pk=row.pk).update(leased=wish.leased)
+            leases.setdefault(wish.leased, []).append(row.pk)
+    for leased, keys in leases.items():
+        Allocation.objects.filter(pk__in=keys).update(leased=leased)
     for desired in (one for one in reversed(ORDER) if one in changes):
         changed = Allocation.objects.filter(pk__in=changes[desired])
         if desired in states.UNWANTED:
@@ -258,53 +161,46 @@ def _take_wishes(
         else:
             promise_again(deployment, list(changed.select_related("node")), now)
             instances.prepare(changed)
+    if Desired.RETIRE in changes:
+        admission.recount(deployment)
     _again(invoker, deployment, asked, again, now)
     # Only a message that starts something gives a lease: see `deployments.remote.rules.leases`.
     if again or changes.keys() & states.WANTED:
-        Job.objects.filter(pk=deployment.pk).update(confirmed_at=now)
+        Job.objects.filter(pk=deployment.pk).update(confirmed_at=now, lease_s=asked.lease_s)
+    return set(rows)
 
 
 def _run(
     deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str], now: datetime
 ) -> None:
-    listed = list(rows.select_related("node"))
-    promise_again(deployment, listed, now)
-    instances.switch_over(deployment, rows, replacing=not all(row.current for row in listed))
-    instances.give_environment(rows.all(), environment)
+    promise_again(deployment, list(rows.select_related("node")), now)
+    _take_over(deployment, rows, environment)
+
+
+def _take_over(deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str]) -> None:
+    instances.switch_over(deployment, rows, replacing=rows.filter(current=False).exists())
+    instances.give_environment(rows.filter(execution_id=""), environment)
 
 
 def _again(
     invoker: Identity, deployment: Deployment, asked: PartRequest, rows: Sequence[Allocation], now: datetime
 ) -> None:
-    """Ask for the next attempts. Instances that have ended need what a bid needs; without that, their attempts fail."""
-    why = f"asked for by {invoker}"
-    ended = [row for row in rows if row.status in ALLOCATION_TERMINAL and not deployment.delete_wanted]
+    """Ask for the next attempts. The attempt of an ended instance fails if that gets no room."""
     for row in rows:
         if row.status not in ALLOCATION_TERMINAL and row.execution_id and not deployment.stopping:
-            instances.again(deployment, row, why, now)
+            instances.again(deployment, row, f"asked for by {invoker}", now)
+    ended = [row for row in rows if row.status in ALLOCATION_TERMINAL and not deployment.delete_wanted]
     if not ended:
         return
-    _go_on(deployment, asked, now)
+    admission.go_on(deployment, asked, now)
     chosen = Allocation.objects.filter(pk__in=[row.pk for row in ended])
+    # The wish to run may have been overtaken by the one to stop.
+    _take_over(deployment, chosen, asked.environment)
     try:
         with transaction.atomic():
-            jobs.refuse_declined(invoker, ended)
-            demand_stored(invoker, asked.volumes)
-            enforce(invoker, demand_in(deployment), without=deployment.pk)
-            for row in ended:
-                instances.again(deployment, row, why, now)
-            instances.resume(deployment, chosen, now)
+            admission.readmit(invoker, deployment, asked, list(chosen.select_related("node")), now)
     except Refusal as refusal:
-        for row in ended:
-            Allocation.objects.filter(pk=row.pk).update(
-                desired=Desired.RUN,
-                attempt=row.attempt + 1,
-                status=Allocation.Status.FAILED,
-                reason=REFUSED,
-                detail=refusal.detail,
-            )
-        record(
-            deployment,
-            "allocation",
-            f"{', '.join(map(str, ended))} cannot start again: {refusal.detail}"[:1000],
-        )
+        failed = Allocation.Status.FAILED
+        chosen.update(attempt=F("attempt") + 1, status=failed, reason=REFUSED, detail=refusal.detail)
+        names = ", ".join(map(str, ended))
+        record(deployment, "allocation", f"{names} cannot start again: {refusal.detail}"[:1000])

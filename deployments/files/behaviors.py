@@ -33,10 +33,9 @@ from deployments.files.services import fetch, results_left, results_source, stor
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.formats.repository import Repository
 from deployments.models import Allocation, Part
-from deployments.remote.services.jobs import job_of
+from deployments.remote.services.jobs import instance_of
 from deployments.rules import states
 from deployments.rules.paths import path_at
-from deployments.selectors import allocation_of
 from node.actors.registry import Call, behavior
 
 
@@ -107,8 +106,7 @@ def ensemble_files(call: Call, request: JobPartsRequest) -> Parts:
 @behavior(path_at("{id}", "results"), request=ResultsRequest, response=ResultsResponse)
 def allocation_results(call: Call, request: ResultsRequest) -> ResultsResponse:
     """Return a piece of the archive with the results of an ended allocation to its orchestrator."""
-    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
-    allocation = allocation_of(deployment, request.alloc_name)
+    allocation = instance_of(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
     source = results_source()
     # An orchestrator that has given this site up counts the allocation as ended before it has.
     if allocation.status not in states.ALLOCATION_TERMINAL or source.awaited(allocation):

@@ -87,7 +87,7 @@ class Job(models.Model):
     )
     lapsed = models.BooleanField(default=False, help_text="It has ended by itself: its lease was over.")
     sequence = models.BigIntegerField(default=0, help_text="The number of the newest report.")
-    told = models.CharField(max_length=64, blank=True, help_text="Digest of what the orchestrator knows.")
+    digest = models.CharField(max_length=64, blank=True, help_text="Digest of what the orchestrator knows.")
     over = models.BooleanField(default=False, help_text="The orchestrator knows that it has ended.")
     confirmed_at = models.DateTimeField(
         default=timezone.now, help_text="When the orchestrator said last that it wants this."

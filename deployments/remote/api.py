@@ -61,7 +61,7 @@ class JobSerializer(serializers.ModelSerializer[Job]):
 
     class Meta:
         model = Job
-        exclude = ("told",)
+        exclude = ("digest",)
 
 
 class ShareViewSet(viewsets.ReadOnlyModelViewSet[Part]):

@@ -11,21 +11,49 @@ lines.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, TypeVar
 
-from pydantic import Field, field_validator
+from pydantic import AwareDatetime, Field, ValidationError, field_validator
 
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import PREDECESSORS_MAX
 from deployments.exec.messages import ExecOptions
 from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
+from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceReport
 from deployments.rules.states import Desired
 from node.actors.rules.message import Message
 from node.volume.people import KEY_PATTERN
 
 ID_PATTERN = r"^[0-9A-Za-z-]{8,64}$"
 LEASE_MAX_S = 1e9
+INSTANCES_MAX = 10_000
+# PostgreSQL stores no NUL.
+TEXT = r"^[^\x00]*$"
+# The addresses of the other allocations. Any other variable belongs into the ensemble, whose parser checks it.
+Addresses = dict[
+    Annotated[str, Field(pattern=r"^DMS_\w+$", max_length=300)],
+    Annotated[str, Field(pattern=TEXT, max_length=255)],
+]
+Answer = TypeVar("Answer", bound=Message)
+
+
+def understood(kind: type[Answer], answer: object) -> Answer:
+    """Return the answer of a site, without the members that a later release has added. Raise Refusal `bad_answer`."""
+    known = {field.alias for field in kind.model_fields.values()}
+    try:
+        return kind.model_validate(
+            {name: answer[name] for name in known & answer.keys()} if isinstance(answer, dict) else answer
+        )
+    except ValidationError as fault:
+        first = fault.errors()[0]
+        raise unusable(f"{'.'.join(map(str, first['loc']))}: {first['msg']}") from None
+
+
+def unusable(why: str) -> Refusal:
+    """Return the refusal of a site's answer."""
+    return Refusal("bad_answer", f"its answer cannot be used: {why}"[:500], status=502)
 
 
 class BidRequestMessage(Message):
@@ -83,8 +111,8 @@ class OfEpoch(Message):
 class PartOf(OfEpoch):
     """What a provider needs to know of the deployment of which it runs a part."""
 
-    name: str = Field("", alias="Name", max_length=200)
-    deadline: datetime | None = Field(
+    name: str = Field("", alias="Name", max_length=200, pattern=TEXT)
+    deadline: AwareDatetime | None = Field(
         None, alias="Deadline", description="Time by which the deployment must run."
     )
     person: str = Field(
@@ -93,7 +121,9 @@ class PartOf(OfEpoch):
         pattern=f"^({KEY_PATTERN})?$",
         description="An opaque key of the person who deploys. Files and images are kept apart by it.",
     )
-    volumes: dict[str, list[Annotated[str, Field(max_length=128)]]] = Field(
+    volumes: dict[
+        Annotated[str, Field(pattern=TEXT)], list[Annotated[str, Field(max_length=128, pattern=TEXT)]]
+    ] = Field(
         default_factory=dict,
         alias="Volumes",
         max_length=1_000,
@@ -109,7 +139,7 @@ class WantedInstance(Message):
     peer: str = Field(alias="Peer", max_length=160, description="Peer id of its node.")
     desired: Desired = Field(alias="Desired", description="Only `hold` creates it, and needs a bid.")
     attempts: int = Field(
-        0, alias="Attempts", ge=0, lt=2**30, description="Its attempts so far, on any node."
+        0, alias="Attempts", ge=0, le=ATTEMPTS_MAX, description="Its attempts so far, on any node."
     )
     desired_attempt: int = Field(
         0, alias="DesiredAttempt", ge=0, lt=2**31, description="It starts again until then."
@@ -126,11 +156,11 @@ class PartRequest(PartOf):
     """Everything that an orchestrator wants of a site for one deployment. An instance that it leaves out is retired."""
 
     generation: int = Field(alias="Generation", ge=1, lt=2**62, description="Grows with every change.")
-    instances: list[WantedInstance] = Field(alias="Instances", max_length=20_000)
+    instances: list[WantedInstance] = Field(alias="Instances", max_length=INSTANCES_MAX)
     ensemble: dict[str, Any] | None = Field(
-        None, alias="Ensemble", description="The part of the ensemble, as V1; none if everything is to stop."
+        None, alias="Ensemble", description="The part of the ensemble, as V1. Only new instances need it."
     )
-    environment: dict[str, str] = Field(
+    environment: Addresses = Field(
         default_factory=dict,
         alias="Environment",
         max_length=10_000,
@@ -148,6 +178,9 @@ class PartRequest(PartOf):
     def _once(cls, instances: list[WantedInstance]) -> list[WantedInstance]:
         if len({one.key for one in instances}) < len(instances):
             raise ValueError("two instances have the same Name and Round")
+        running = [one.name for one in instances if one.desired is Desired.RUN]
+        if len(set(running)) < len(running):
+            raise ValueError("two instances with the same Name are to run")
         return instances
 
 
@@ -155,11 +188,11 @@ class CommitRequest(PartOf):
     """The part of an ensemble that a site has bid for, and the node for each ensemble node."""
 
     nonce: int = Field(alias="Nonce", ge=0, lt=2**63, description="Nonce of the bid request.")
-    nodes: dict[str, str] = Field(
+    nodes: dict[str, Annotated[str, Field(max_length=160)]] = Field(
         alias="Nodes", min_length=1, description="The peer id for each ensemble node."
     )
     ensemble: dict[str, Any] = Field(alias="Ensemble", description="The part of the ensemble, as V1.")
-    attempts: dict[str, Annotated[int, Field(ge=0, lt=2**30)]] = Field(
+    attempts: dict[str, Annotated[int, Field(ge=0, le=ATTEMPTS_MAX)]] = Field(
         default_factory=dict,
         alias="Attempts",
         max_length=10_000,
@@ -167,10 +200,20 @@ class CommitRequest(PartOf):
     )
 
 
+class GivenPort(Message):
+    """A public port of an allocation, and its host."""
+
+    public: int
+    private: int = 0
+    protocol: str = "tcp"
+    address: str | None = None
+    host: str = ""
+
+
 class CommitResponse(Message):
     """The ports of each allocation, their host, and the time at which the commit expires."""
 
-    ports: dict[str, list[dict[str, Any]]] = Field(alias="Ports")
+    ports: dict[str, list[GivenPort]] = Field(alias="Ports")
     host: str = Field("", alias="Host")
     until: str = Field("", alias="Until", description="End of the commit; RFC 3339.")
 
@@ -178,7 +221,7 @@ class CommitResponse(Message):
 class AllocateRequest(OfEpoch):
     """The committed job to start, with further environment variables and its lease."""
 
-    environment: dict[str, str] = Field(default_factory=dict, alias="Environment", max_length=10_000)
+    environment: Addresses = Field(default_factory=dict, alias="Environment", max_length=10_000)
     lease_s: float = Field(
         0.0,
         alias="LeaseSeconds",
@@ -231,7 +274,13 @@ class JobState(Message):
         lt=2**62,
         description="Of the wanted part; none if the job was committed whole.",
     )
-    allocations: list[dict[str, Any]] = Field(default_factory=list, alias="Allocations", max_length=10_000)
+    allocations: list[dict[str, object]] = Field(
+        default_factory=list, alias="Allocations", max_length=INSTANCES_MAX
+    )
+
+    def instances(self) -> list[InstanceReport]:
+        """Return the reports on its instances."""
+        return [InstanceReport.parse(one) for one in self.allocations]
 
 
 class Wanted(Message):
@@ -246,7 +295,11 @@ class OfAllocation(Message):
     """An allocation of the ensemble in the path, and the orchestrator's bidding round."""
 
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
-    alloc_name: str = Field(alias="AllocName", max_length=600, description="`node.allocation`.")
+    alloc_name: str = Field(
+        alias="AllocName",
+        max_length=600,
+        description="`node.allocation`; with `~ROUND`, the instance of that round.",
+    )
 
 
 class LogPartRequest(OfAllocation):

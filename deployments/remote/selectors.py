@@ -13,14 +13,15 @@ from capabilities.models import Identity
 from capabilities.rules.times import moment_of
 from capabilities.selectors import rows_of
 from capabilities.services import end_of, is_root
+from capabilities.token.rules.access_check import Answer
 from deployments.models import Allocation, Part
 from deployments.rules import states
+from deployments.rules.paths import COMMIT, PART
 from deployments.selectors import allocations_visible_to
 from node.cap import door
 from node.peers.selectors.names import SiteNames
 
-# The behavior that the owner must be allowed to call: people deploy, and other sites commit.
-NEW, COMMIT = "/dms/node/deployment/new", "/dms/deployment/commit"
+NEW = "/dms/node/deployment/new"
 SHOWN = 200
 
 
@@ -68,18 +69,25 @@ def jobs(identity: Identity) -> list[Job]:
 
 def _rights(listed: Iterable[Job]) -> None:
     """Fill in the right of each job's owner as it is now; look it up once for each owner."""
-    known: dict[tuple[int, str], tuple[bool, str, datetime | None]] = {}
+    known: dict[tuple[int, bool], tuple[bool, str, datetime | None]] = {}
     for job in listed:
-        owner, path = job.first.owner, COMMIT if job.first.deployment.site else NEW
-        if (owner.pk, path) not in known:
-            known[owner.pk, path] = _right(owner, path)
-        job.allowed, job.by, job.until = known[owner.pk, path]
+        owner, foreign = job.first.owner, bool(job.first.deployment.site)
+        if (owner.pk, foreign) not in known:
+            known[owner.pk, foreign] = _right(owner, foreign=foreign)
+        job.allowed, job.by, job.until = known[owner.pk, foreign]
 
 
-def _right(owner: Identity, path: str) -> tuple[bool, str, datetime | None]:
+def right_to_room(site: str) -> Answer:
+    """Say whether another site may have work committed here, with the messages of this release or an earlier one."""
+    sent = door.sent_by(site)
+    answer = door.decided(site, PART, sent)
+    return answer if answer.allowed else door.decided(site, COMMIT, sent)
+
+
+def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | None]:
     if is_root(owner):
         return True, "a root of this node", None
-    answer = door.decided(owner.did, path, door.sent_by(owner.did))
+    answer = right_to_room(owner.did) if foreign else door.decided(owner.did, NEW, door.sent_by(owner.did))
     if not answer.allowed:
         return False, "no valid token", None
     if row := rows_of(answer.chain[0].key).first():

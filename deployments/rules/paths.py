@@ -1,6 +1,12 @@
-"""The paths of a provider's behaviors for one ensemble."""
+"""The paths of a provider's behaviors."""
 
 from __future__ import annotations
+
+from typing import Final
+
+PART: Final = "/dms/deployment/part"
+# The steps of a whole part.
+COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
 
 
 def ensemble_path(ensemble_id: str) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec
+from deployments.ensemble.parts import part_of
 
 REDEPLOY: Final = "redeploy"
 
@@ -65,6 +66,13 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         [ensemble.scripts[script].hex() for script in spec.provision],
     )
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
+
+
+def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
+    """Return the ensemble with nothing but these allocations and their nodes."""
+    wanted = set(names)
+    nodes = [node.name for node in ensemble.nodes.values() if not wanted.isdisjoint(node.allocations)]
+    return part_of(narrowed(ensemble, wanted, {}), set(nodes))
 
 
 def narrowed(ensemble: Ensemble, names: Collection[str], peers: Mapping[str, str]) -> Ensemble:

@@ -15,9 +15,10 @@ from deployments.allocation.services.lifecycle import (
     must_stop,
     renew,
 )
-from deployments.ensemble.document import allocation_of, ensemble_of
+from deployments.ensemble.document import allocation_of
 from deployments.models import Allocation
 from deployments.rules.confinement import violations
+from deployments.version.selectors import ensemble_in
 from node.allowance.services import allowed_to, way_to
 from node.machine.rules.resources import Resources
 from node.workers.stopping import leave_if_stopping
@@ -58,7 +59,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     spec = allocation_of(allocation.name, allocation.spec)
     granted = Resources.parse(allocation.spec["granted"])
     most = most_of(allocation, spec, granted)
-    scripts = ensemble_of(allocation.deployment.ensemble).scripts if spec.provision else {}
+    scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
     allowances = allowed_to(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec.execution.params, allowances)
     last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun

@@ -13,9 +13,9 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
 from deployments.models import Job
+from deployments.remote.messages import Wanted, understood
 from deployments.remote.services import reports
 from deployments.remote.services.grants import ensemble_grant
-from deployments.remote.services.jobs import job_end
 from deployments.rules.paths import ensemble_path
 from deployments.tracing import following
 from node.models import Peer
@@ -24,13 +24,16 @@ from node.peers.services.sending import Answer, Ask, ask, ask_many, of_peer
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
-    """A report that is due, with the digest of its content and the time at which it was written."""
+class Sending:
+    """A report on its way, and the time at which it was written."""
 
-    job: Job
-    document: dict[str, object]
-    digest: str
+    report: reports.Report
     at: datetime
+
+    @property
+    def job(self) -> Job:
+        """The job of the report."""
+        return self.report.job
 
     @property
     def behavior(self) -> str:
@@ -52,48 +55,44 @@ class Report:
         if isinstance(end, Refusal):
             reports.report_lost(self.job, end.detail, timezone.now())
             return False
-        answer = end.payload if isinstance(end.payload, dict) else {}
-        reports.report_heard(self.job, self.document, self.digest, self.at, timezone.now(), answer)
-        wanted = bool(answer.get("Wanted", True))
-        # The orchestrator may want it again by now, and have said so.
-        if (
-            not wanted
-            and Job.objects.filter(
-                pk=self.job.pk, epoch=self.job.epoch, generation=self.job.generation
-            ).exists()
-        ):
-            job_end(self.job.deployment, f"no longer wanted: {answer.get('Why', '')}"[:1000])
-        return wanted
+        try:
+            answer = understood(Wanted, end.payload)
+        except Refusal:
+            answer = Wanted(wanted=True)  # the orchestrator is there, and has not said otherwise
+        reports.report_heard(self.report, answer, self.at, timezone.now())
+        return answer.wanted
 
 
-def _due(deployment_id: str) -> Report | None:
-    due = reports.report_due(deployment_id, timezone.now())
-    return None if due is None else Report(*due, timezone.now())
+def _due(deployment_id: str) -> Sending | None:
+    report = reports.report_due(deployment_id, timezone.now())
+    return None if report is None else Sending(report, timezone.now())
 
 
 def report_send(deployment_id: str) -> bool:
     """Send the report on a job if one is due; return whether it has arrived and the job is still wanted."""
-    if (report := _due(deployment_id)) is None:
+    if (sending := _due(deployment_id)) is None:
         return False
     try:
-        to, timeout_s = of_peer(report.receiver()), NUMBERS.share_ask_timeout_s
+        to, report = of_peer(sending.receiver()), sending.report
         # A report that only renews the lease is no part of the deployment's trace.
-        with nullcontext() if report.digest == report.job.told else following("report", deployment_id):
-            answer = ask(to, report.behavior, report.document, timeout_s=timeout_s, rounds=1)
+        with nullcontext() if report.digest == report.job.digest else following("report", deployment_id):
+            answer = ask(
+                to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
+            )
     except Refusal as refusal:
-        return report.ended(refusal)
-    return report.ended(answer)
+        return sending.ended(refusal)
+    return sending.ended(answer)
 
 
 def reports_send(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
     """Send the due reports on these jobs at once, and wait for `timeout_s` at most."""
     # The messages expire as late as those of a task, or they would fail where clocks differ by a few seconds.
     ahead_ns = int(max(0.0, NUMBERS.share_ask_timeout_s - timeout_s) * NS)
-    asked: dict[Ask, Report] = {}
-    for report in filter(None, map(_due, deployment_ids)):
+    asked: dict[Ask, Sending] = {}
+    for sending in filter(None, map(_due, deployment_ids)):
         try:
-            asked[Ask(report.receiver(), report.behavior, report.document, ahead_ns)] = report
+            asked[Ask(sending.receiver(), sending.behavior, sending.report.state.wire(), ahead_ns)] = sending
         except Refusal as refusal:
-            report.ended(refusal)
+            sending.ended(refusal)
     for one, end in ask_many(list(asked), timeout_s=timeout_s):
         asked[one].ended(end)

@@ -28,7 +28,7 @@ from deployments.formats.entries import BUNDLE_CHUNK_BYTES, PATH_MAX
 from deployments.formats.results import Left, still_held
 from deployments.logs.query import LogQuery
 from deployments.models import DOCUMENTS, Allocation, Part
-from deployments.remote.services.routing import site_of
+from deployments.remote.services.routing import naming, site_of
 from deployments.rules import states
 from deployments.rules.paths import path_at
 from node.machine.rules.quantities import show_bytes
@@ -77,7 +77,7 @@ class OfSite:
         self._allocation = allocation
         self._peer = Peer.objects.filter(did=site).first()
         self._behavior = path_at(allocation.deployment_id, "results")
-        self._asked = {"Epoch": part.epoch if part else 0, "AllocName": str(allocation)}
+        self._asked = naming(allocation, part or Part(epoch=0, whole=True)).wire()
 
     def find(self) -> Found:
         """Ask what there is."""

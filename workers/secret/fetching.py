@@ -21,6 +21,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.secrets import filled, named_by
 from deployments.models import Allocation, Job
+from deployments.remote.services.routing import naming
 from deployments.rules.paths import ensemble_path
 from deployments.secret.rules.masking import NOTHING
 from deployments.secret.services import (
@@ -92,8 +93,7 @@ def _from_orchestrator(allocation: Allocation) -> Values:
     peer = Peer.objects.filter(did=site).first()
     if peer is None:
         raise Refusal("not_found", f"the site {site[:24]} is no longer known", status=404)
-    epoch = Job.objects.values_list("epoch", flat=True).get(pk=allocation.deployment_id)
-    asked = {"Epoch": epoch, "AllocName": str(allocation)}
+    asked = naming(allocation, Job.objects.get(pk=allocation.deployment_id)).wire()
     path = f"{ensemble_path(allocation.deployment_id)}/secrets"
     answer = ask(of_peer(peer), path, asked, timeout_s=NUMBERS.secrets_answer_s)
     return _opened(base64.b64decode((answer.payload or {}).get("Sealed") or ""))

@@ -16,6 +16,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import BidRequest, Deployment, Part
 from deployments.placement.services.edges import edges_measure
 from deployments.queue.services import queue
+from deployments.remote.messages import BidsMessage
 from deployments.remote.services import conversation, jobs, parts, received_requests, wanted
 from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.received_requests import SEND_BIDS
@@ -75,8 +76,8 @@ def send_bids(did: str, ensemble_id: str, nonce: int) -> None:
         if peer is None:
             connections.connect(f"/p2p/{key_of(did).peer_id()}")
             peer = Peer.objects.get(did=did)
-        said = {"EnsembleID": ensemble_id, "Nonce": nonce, "Bids": bids}
-        ask(of_peer(peer), BID, said, timeout_s=NUMBERS.bid_window_s, rounds=2)
+        message = BidsMessage(ensemble_id=ensemble_id, nonce=nonce, bids=bids)
+        ask(of_peer(peer), BID, message.wire(), timeout_s=NUMBERS.bid_window_s, rounds=2)
     except Refusal as refusal:
         logger.info("the bids for %s of %s were not delivered: %s", ensemble_id[:8], did, refusal.detail)
 
@@ -88,7 +89,7 @@ def step(part_id: int) -> None:
     """Send the due messages to a part's site until there are no more, or the site does not answer."""
     while part := conversation.part_claim(part_id, timezone.now()):
         try:
-            answered = _say(part)
+            answered = _send(part)
         finally:
             part.release()
         if answered is not None:
@@ -97,7 +98,7 @@ def step(part_id: int) -> None:
             return
 
 
-def _say(part: Part) -> bool | None:
+def _send(part: Part) -> bool | None:
     """Send the next message. Return whether the site accepted it, or None when there was none to send."""
     message = wanted.message_due(part, timezone.now())
     if message is None:

@@ -24,6 +24,7 @@ from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_told
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rules import states
+from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import Line, complete, line
 from deployments.version.selectors import ensemble_in
 from node.machine.services.capacity import Fitting
@@ -199,9 +200,15 @@ def _lately(part: Part) -> bool:
 
 
 def changes_parts(site: str) -> bool:
-    """Say whether a site runs a release that can change a part."""
+    """Say whether a site runs a release that can change a part, and this site's tokens let it ask for that."""
     peer = Peer.objects.filter(did=site).only("version").first()
-    return peer is not None and peer.reaches(PARTS_SINCE)
+    if peer is None or not peer.reaches(PARTS_SINCE):
+        return False
+    now_ns = time.time_ns()
+    # A token may name only the messages of earlier releases.
+    return site in allowed_at(PART, now_ns) or (
+        site not in allowed_at(COMMIT, now_ns) and may_ask(PART, now_ns)
+    )
 
 
 def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:

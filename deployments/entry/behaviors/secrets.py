@@ -178,7 +178,7 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     part = Part.objects.filter(deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch)
     rows = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment__owner")
-    found = next((row for row in rows if str(row) == request.alloc_name), None)
+    found = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
     if found is None or not part.exists() or found.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
     values = values_of(found.deployment.owner, named_by(found.spec))

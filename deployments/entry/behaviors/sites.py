@@ -26,14 +26,15 @@ from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation, Deployment
 from deployments.open.behaviors import OpenResponse, open_ticket
 from deployments.remote import messages
-from deployments.remote.services import jobs
+from deployments.remote.selectors import right_to_room
+from deployments.remote.services import bids, jobs
 from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.jobs import job_end, job_of
 from deployments.remote.services.leases import lease_at
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.remote.services.received_requests import SEND_BIDS, request_answer
 from deployments.remote.services.reports import report_answered
-from deployments.selectors import allocation_of
+from deployments.rules.states import ALLOCATION_TERMINAL
 from node.actors.actor import local_actor
 from node.actors.registry import Call, behavior
 from node.logger.rules.spans import label
@@ -115,7 +116,7 @@ def deployment_commit(call: Call, request: messages.CommitRequest) -> messages.C
     """Commit the resources and ports of bids as a whole job, until it starts. Releases before 0.3 send this."""
     deployment = provider.job_commit(call.invoker, request, call.now)
     ensemble_grant(call.invoker.did, request.ensemble_id)
-    return messages.CommitResponse(**jobs.committed(deployment))
+    return jobs.committed(deployment)
 
 
 @behavior(
@@ -155,7 +156,7 @@ def ensemble_report(call: Call, request: messages.JobState) -> messages.Wanted:
 
 
 def _state(deployment: Deployment) -> messages.JobState:
-    return messages.JobState(**report_answered(deployment.pk, timezone.now()))
+    return report_answered(deployment.pk, timezone.now())
 
 
 BASE = "/dms/ensemble/{id}/allocation/"
@@ -171,23 +172,23 @@ def allocation_logs(call: Call, request: messages.LogPartRequest) -> messages.Lo
 def allocation_usage(call: Call, request: messages.UsageRequest) -> messages.Usage:
     """Return the newest resource sample of each running allocation of the ensemble."""
     deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
-    rows = deployment.allocations.all()
+    rows = deployment.instances.all()
     if request.alloc_name:
-        rows = rows.filter(pk=allocation_of(deployment, request.alloc_name).pk)
+        rows = rows.filter(pk=_found(call, request).pk)
     return usage_of(rows, call.now)
 
 
 @behavior(f"{BASE}restart", request=messages.OfAllocation, response=messages.Done, changes=True)
 def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Restart an allocation for its orchestrator, with the same resources and ports."""
-    allocation_restart_ask(_found(call, request), actor=call.invoker.did, name=str(call.invoker))
+    allocation_restart_ask(_welcome(call, request), actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 
 @behavior(f"{BASE}start", request=messages.OfAllocation, response=messages.Done, changes=True)
 def allocation_begun(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended or that pauses before a restart; others are left alone."""
-    found = _found(call, request)
+    found = _welcome(call, request)
     ask = allocation_start_ask if found.restart_at is None else allocation_restart_ask
     ask(found, actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
@@ -218,8 +219,7 @@ def allocation_command(call: Call, request: messages.RemoteExecRequest) -> ExecR
 
     The answer is a ticket for a WebSocket of this site, which carries the input and output.
     """
-    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
-    return exec_ticket(call, allocation_of(deployment, request.alloc_name), request.run(), "/ws/site/exec/")
+    return exec_ticket(call, _found(call, request), request.run(), "/ws/site/exec/")
 
 
 @behavior(f"{BASE}open", request=messages.RemoteOpenRequest, response=OpenResponse, changes=True)
@@ -231,6 +231,19 @@ def allocation_open(call: Call, request: messages.RemoteOpenRequest) -> OpenResp
     return open_ticket(call, _found(call, request), request.port, "/ws/site/port/")
 
 
-def _found(call: Call, request: messages.OfAllocation) -> Allocation:
-    deployment, _ = job_of(call.invoker, call.ensemble_id, request.epoch)
-    return allocation_of(deployment, request.alloc_name)
+def _found(
+    call: Call, request: messages.OfAllocation | messages.UsageRequest | messages.RemoteExecRequest
+) -> Allocation:
+    return jobs.instance_of(call.invoker, call.ensemble_id, request.epoch, request.alloc_name)
+
+
+def _welcome(call: Call, request: messages.OfAllocation) -> Allocation:
+    """Return an instance that may have another attempt. The right to its ensemble gives no room to an ended one."""
+    row = _found(call, request)
+    if row.status in ALLOCATION_TERMINAL:
+        if not (answer := right_to_room(call.invoker.did)).allowed:
+            raise Refusal(
+                "not_authorized", f"{call.invoker} may start nothing here: {answer.why}", status=403
+            )
+        bids.refuse_declined(call.invoker, row.deployment, [row])
+    return row

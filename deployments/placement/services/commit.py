@@ -101,7 +101,7 @@ class Keys:
 
 def _keys(deployment: Deployment) -> Keys:
     earlier = deployment.instances.order_by().values_list("name").annotate(Max("attempt"))
-    return Keys(deployment, dict(earlier) if deployment.attempt > 1 else {})
+    return Keys(deployment, dict(earlier) if deployment.attempt > 1 or deployment.site else {})
 
 
 def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:

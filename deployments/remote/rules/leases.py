@@ -30,7 +30,7 @@ class Leased:
     """A live instance with a lease."""
 
     redeploys: bool  # it keeps its lease for ever, not only until it has started
-    wanted: bool
+    wanted: bool  # it stands by or runs; one that only holds room needs no lease yet
 
 
 @dataclass(frozen=True, slots=True)

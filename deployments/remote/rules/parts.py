@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from deployments.rules.reasons import Line, complete
 from deployments.rules.states import Desired, PartState
+
+# The member of a part's problem that says that its site has refused the wanted part for lack of a right.
+FORBIDDEN: Final = "forbidden"
 
 
 def begins(state: PartState, desired: Desired) -> bool:
@@ -26,6 +30,11 @@ def state_when_confirmed(state: PartState) -> PartState:
     """Return the state of a part whose site has reached its generation."""
     following = {PartState.WANTED: PartState.COMMITTED, PartState.ALLOCATING: PartState.ALLOCATED}
     return following.get(state, state)
+
+
+def name_between_sites(name: str, number: int, *, whole: bool) -> str:
+    """Return how messages name the instance of a round. A whole part has one instance of each allocation."""
+    return name if whole else f"{name}~{number}"
 
 
 def refusal_lines(problem: Mapping[str, object], site: str) -> tuple[Line, ...]:

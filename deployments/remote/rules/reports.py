@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Final
 
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
@@ -19,6 +19,8 @@ LONGEST: Final = {
 }
 TEXT_MAX: Final = 4_000
 COUNT_MAX: Final = 2**31 - 1
+# Attempts are counted on, also by other sites, so they stay far below what a column holds.
+ATTEMPTS_MAX: Final = 2**30 - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,6 +70,7 @@ class InstanceReport:
     round: int | None = None
     observed: Observed
     node_lost: bool = False
+    wanted: bool = False  # the provider has no wish to stop it
     given_back: str = ""  # why the provider has retired it
     ports: tuple[int, ...] = ()
     host: str = ""
@@ -92,7 +95,7 @@ class InstanceReport:
             priv_addr=text("priv_addr"),
             exposed=text("exposed"),
             notes=text("notes"),
-            attempt=_count(body.get("attempt")),
+            attempt=min(_count(body.get("attempt")), ATTEMPTS_MAX),
             health_failures=_count(body.get("health_failures")),
             early_ends=_count(body.get("early_ends")),
             exit_code=int(code) if isinstance(code, int) and abs(code) <= COUNT_MAX else None,
@@ -108,6 +111,7 @@ class InstanceReport:
             round=_count(body["round"]) if "round" in body else None,
             observed=observed,
             node_lost=body.get("node_lost") is True,
+            wanted=body.get("wanted") is True,
             given_back=text("given_back"),
             ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
             host=text("host")[:255],
@@ -121,6 +125,7 @@ class InstanceReport:
         if self.round is not None:
             body |= {
                 "round": self.round,
+                "wanted": self.wanted,
                 "given_back": self.given_back,
                 "ports": list(self.ports),
                 "host": self.host,
@@ -135,6 +140,6 @@ def _count(value: object) -> int:
 def _moment(text: str) -> datetime | None:
     try:
         moment = datetime.fromisoformat(text) if text else None
-    except ValueError:
+        return moment.astimezone(UTC) if moment and moment.tzinfo else None
+    except (ValueError, OverflowError):
         return None
-    return moment if moment is None or moment.tzinfo is not None else None

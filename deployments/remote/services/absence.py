@@ -17,6 +17,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Part
+from deployments.remote.messages import StateRequest
 from deployments.remote.services.leases import lease_of
 from deployments.rules.paths import ensemble_path
 from node.models import Peer
@@ -33,7 +34,7 @@ def leases_extend(seconds: float) -> list[str]:
     """
     settings.DMS_HOME.absent_until.write_text(str(time.time() + seconds))
     with ThreadPoolExecutor(AT_ONCE, "absence") as pool:
-        return sorted({site_name(part.site) for part, heard in pool.map(_told, _leased()) if not heard})
+        return sorted({site_name(part.site) for part, heard in pool.map(_extended, _leased()) if not heard})
 
 
 def parts_hold(seconds: float) -> None:
@@ -49,9 +50,9 @@ def _leased() -> Iterator[Part]:
             yield part
 
 
-def _told(part: Part) -> tuple[Part, bool]:
+def _extended(part: Part) -> tuple[Part, bool]:
     peer = Peer.objects.filter(did=part.site).first()
-    question = {"Epoch": part.epoch, "LeaseSeconds": lease_of(part).seconds}
+    question = StateRequest(epoch=part.epoch, lease_s=lease_of(part).seconds).wire()
     try:
         if peer is None:
             return part, False

@@ -6,10 +6,10 @@ message may be sent twice.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from django.db import transaction
 
@@ -17,14 +17,15 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
-from deployments.remote.messages import JobState
-from deployments.remote.rules.parts import state_when_confirmed
+from deployments.remote.messages import CommitResponse, JobState, understood, unusable
+from deployments.remote.rules.parts import FORBIDDEN, state_when_confirmed
 from deployments.remote.services.grants import ensemble_ungrant
 from deployments.remote.services.parts import instances_of
 from deployments.remote.services.received_reports import gone, part_heard, ports_of, report_take, unreconciled
-from deployments.remote.services.wanted import ALLOCATE, COMMIT, PART, Message
+from deployments.remote.services.wanted import Due
 from deployments.rules import states
 from deployments.rules.failures import REFUSED
+from deployments.rules.paths import ALLOCATE, COMMIT, PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
 from deployments.volume.remote.selectors import MISSING
@@ -74,21 +75,21 @@ def _locked(part: Part) -> Iterator[Part]:
         yield deployment.parts.get(pk=part.pk)
 
 
-def part_answered(claimed: Part, message: Message, answer: Any, now: datetime) -> None:
+def part_answered(claimed: Part, message: Due, answer: object, now: datetime) -> None:
     """Store the site's answer; the caller then advances the deployment. Raise Refusal if the answer is invalid."""
     with _locked(claimed) as part:
         if message.instance is not None:
-            _instance_told(part, message.instance, accepted=True)
+            _instance_answered(part, message.instance, accepted=True)
             part_heard(part, now)
             return
         if message.behavior == COMMIT:
-            _committed(message, answer)
+            _committed(message, understood(CommitResponse, answer))
             _reached(part, claimed, message)
             part_heard(part, now)
             return
-        report = _report(answer)
+        report, moved_on = understood(JobState, answer), part.generation != claimed.generation
         if message.behavior == PART and report.generation is None:
-            raise Refusal("bad_answer", "its answer cannot be used: it names no Generation", status=502)
+            raise unusable("it names no Generation")
         if part.whole:
             _reached(part, claimed, message)
         report_take(part, report, now)
@@ -96,41 +97,26 @@ def part_answered(claimed: Part, message: Message, answer: Any, now: datetime) -
             part.state in ENDING
             and message.generation == part.generation
             and report.status in states.TERMINAL
+            and (part.whole or not part.behind)
         ):
             _ended(part, now)
         elif part.state == PartState.REVERTING or part.behind:
-            pause_s = 0 if part.generation != claimed.generation else 1
-            Part.objects.filter(pk=part.pk).update(next_at=now + timedelta(seconds=pause_s))
+            Part.objects.filter(pk=part.pk).update(next_at=now + timedelta(seconds=0 if moved_on else 1))
 
 
-def _report(answer: Any) -> JobState:
-    try:
-        # A later release may add members.
-        known = {field.alias for field in JobState.model_fields.values()}
-        return JobState.model_validate({name: answer[name] for name in known if name in answer})
-    except (LookupError, TypeError, ValueError) as fault:
-        raise _unusable(fault) from None
-
-
-def _unusable(fault: Exception) -> Refusal:
-    return Refusal(
-        "bad_answer", f"its answer cannot be used: {type(fault).__name__}: {fault}"[:500], status=502
-    )
-
-
-def _committed(message: Message, answer: Any) -> None:
+def _committed(message: Due, answer: CommitResponse) -> None:
     """Store the ports that a site of an earlier release has given."""
     for row in Allocation.objects.filter(pk__in=message.commits).defer("spec"):
+        given = answer.ports.get(row.name, [])
         try:
-            given: list[Mapping[str, Any]] = list(answer["Ports"].get(row.name, ()))
-            ports = ports_of(row, [int(port["public"]) for port in given])
-            host = str((given and given[0].get("host")) or answer.get("Host") or row.host)[:255]
-        except (LookupError, TypeError, ValueError, AttributeError) as fault:
-            raise _unusable(fault) from None
-        Allocation.objects.filter(pk=row.pk).update(ports=ports, host=host)
+            ports = ports_of(row, [port.public for port in given])
+        except (LookupError, ValueError):
+            raise unusable(f"the ports of {row} do not match") from None
+        host = next((port.host for port in given if port.host), answer.host or row.host)
+        Allocation.objects.filter(pk=row.pk).update(ports=ports, host=host.replace("\x00", "")[:255])
 
 
-def _reached(part: Part, claimed: Part, message: Message) -> None:
+def _reached(part: Part, claimed: Part, message: Due) -> None:
     """Note the generation that a site of an earlier release has reached with its answer."""
     if message.generation is not None:
         part.observed_generation = message.generation
@@ -140,7 +126,7 @@ def _reached(part: Part, claimed: Part, message: Message) -> None:
         unreconciled(part.deployment)
 
 
-def _instance_told(part: Part, row: Allocation, *, accepted: bool, why: str = "") -> None:
+def _instance_answered(part: Part, row: Allocation, *, accepted: bool, why: str = "") -> None:
     """Note that a site of an earlier release has answered to the wish for one instance. Its reports tell the rest."""
     unchanged = Allocation.objects.filter(pk=row.pk, generation=row.generation)
     resumes = row.desired == Desired.RUN and row.status == Allocation.Status.PENDING and not row.execution_id
@@ -169,7 +155,7 @@ def _ended(part: Part, now: datetime) -> None:
     unreconciled(part.deployment)
 
 
-def part_refused(claimed: Part, message: Message, refusal: Refusal, now: datetime) -> None:
+def part_refused(claimed: Part, message: Due, refusal: Refusal, now: datetime) -> None:
     """Store that the site refused a message. If it does not know the job that it should end, the job has ended."""
     if refusal.code in PASSING and claimed.tries < NUMBERS.share_commit_tries_max * 5:
         part_unreached(claimed, message, refusal.detail, now, passing=True)
@@ -181,29 +167,40 @@ def part_refused(claimed: Part, message: Message, refusal: Refusal, now: datetim
             _ended(part, now)
         elif message.commits or message.behavior == ALLOCATE:
             _not_kept(part, message, refusal.problem(), now)
-        elif message.behavior == PART and refusal.code == "not_found":
-            gone(instances_of(part), now)
-            unreconciled(part.deployment)
-            _later(part, refusal.detail, now, NUMBERS.share_poll_s)
         elif message.instance is not None and refusal.status < 500:
-            _instance_told(part, message.instance, accepted=False, why=refusal.detail)
+            _instance_answered(part, message.instance, accepted=False, why=refusal.detail)
         else:
-            if refusal.code in {*UNKNOWN, PEER_ENDED}:
-                parted = {"parted": refusal.detail[:1000]} if refusal.code == PEER_ENDED else {}
-                Part.objects.filter(pk=part.pk).update(
-                    problem={"detail": refusal.detail[:1000], "lost": True} | parted
-                )
-            _later(
-                part,
-                refusal.detail,
-                now,
-                NUMBERS.share_backoff_max_s if part.state in ENDING else NUMBERS.share_poll_s,
-            )
+            _note_refusal(part, message, refusal, now)
+            pause_s = NUMBERS.share_backoff_max_s if part.state in ENDING else NUMBERS.share_poll_s
+            _later(part, refusal.detail, now, pause_s)
     if refusal.code == MISSING:
         wake(COMPARE, claimed.site, queue=NETWORK)
 
 
-def _not_kept(part: Part, message: Message, problem: dict[str, Any], now: datetime) -> None:
+def _note_refusal(part: Part, message: Due, refusal: Refusal, now: datetime) -> None:
+    """Store what the refusal of a message that will be sent again tells about the part."""
+    row, detail = Part.objects.filter(pk=part.pk), refusal.detail[:1000]
+    if refusal.code in {*UNKNOWN, PEER_ENDED}:
+        row.update(
+            problem={"detail": detail, "lost": True}
+            | ({"parted": detail} if refusal.code == PEER_ENDED else {})
+        )
+    if message.behavior != PART:
+        # A site that has lost the job has lost this site's right to it, too. Only the answer to a part tells which.
+        if not (part.whole or part.behind) and refusal.code in ("not_found", "not_authorized"):
+            row.update(generation=part.generation + 1)
+        return
+    if refusal.code == "not_authorized":
+        row.update(problem=part.problem | {FORBIDDEN: True})
+    if refusal.code == "not_found":
+        gone(instances_of(part), now)
+    elif refusal.status < 500 and not part.tries:  # after a try without an answer, they may have begun
+        unbegun = instances_of(part).filter(generation__gt=part.observed_generation, execution_id="")
+        allocations_write_off(unbegun.filter(desired__in=states.WANTED), REFUSED, detail, now)
+    unreconciled(part.deployment)
+
+
+def _not_kept(part: Part, message: Due, problem: dict[str, object], now: datetime) -> None:
     """Note that a site has not kept its bid. Instances that only hold room cannot run, so they have failed."""
     held = Allocation.objects.filter(pk__in=message.commits, desired=Desired.HOLD)
     nodes = ", ".join(held.order_by("ensemble_node").values_list("ensemble_node", flat=True).distinct())
@@ -213,9 +210,7 @@ def _not_kept(part: Part, message: Message, problem: dict[str, Any], now: dateti
     unreconciled(part.deployment)
 
 
-def part_unreached(
-    claimed: Part, message: Message, why: str, now: datetime, *, passing: bool = False
-) -> None:
+def part_unreached(claimed: Part, message: Due, why: str, now: datetime, *, passing: bool = False) -> None:
     """Store that the site could not be reached: give a commit up after a few tries, and send other messages again."""
     with _locked(claimed) as part:
         if message.commits and not passing and part.tries + 1 >= NUMBERS.share_commit_tries_max:

@@ -11,6 +11,7 @@ from deployments.models import Part
 from deployments.remote.rules.leases import Lease, Leased
 from deployments.remote.services.parts import instances_of
 from deployments.rules import states
+from deployments.rules.states import Desired
 from deployments.version.selectors import wanted_in
 
 
@@ -19,7 +20,8 @@ def lease_of(part: Part) -> Lease:
     live = instances_of(part).filter(leased=True).exclude(status__in=states.ALLOCATION_TERMINAL)
     rows = live.values_list("name", "version_id", "desired")
     leased = [
-        Leased(wanted_in(version)[name].redeploy, desired in states.WANTED) for name, version, desired in rows
+        Leased(wanted_in(version)[name].redeploy, desired in (Desired.STANDBY, Desired.RUN))
+        for name, version, desired in rows
     ]
     return Lease(leased, part.whole, part.heard_at, _seconds())
 

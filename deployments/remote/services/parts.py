@@ -13,6 +13,7 @@ from django.db.models import F, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.kept import ASKED
 from deployments.bids.services.bid_terms import hosts_of
 from deployments.bids.services.rounds import changes_parts
 from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
@@ -28,6 +29,8 @@ from node.workers.claims import unclaimed
 
 STEP = "workers.tasks.sites.step"
 WISH = ("epoch", "whole", "state", "generation", "observed_generation", "next_at")
+# The site has ended its job, and knows everything.
+SETTLED = Q(state=PartState.ENDED, observed_generation__gte=F("generation"))
 SILENCE = ("heard_at", "lost_at", "stop_asked_at", "tries", "problem")
 
 
@@ -42,12 +45,13 @@ def parts_open(
     for site, bid in sites.items():
         begun = {"epoch": deployment.attempt, "whole": not changes_parts(site)}
         part, new = Part.objects.get_or_create(deployment=deployment, site=site, defaults=begun)
-        if not new and part.whole and begun["whole"]:
-            if part.state != PartState.ENDED:
-                raise Refusal("part_is_whole", f"{site_name(site)} cannot take a second part", status=409)
+        # A site that has never reported may have a job of a later round, which a restored backup does not know.
+        if part.state == PartState.ENDED and (begun["whole"] or not part.sequence):
             Part.objects.filter(pk=part.pk).update(**begun)
+        elif not new and part.whole and begun["whole"]:
+            raise Refusal("part_is_whole", f"{site_name(site)} cannot take a second part", status=409)
         there = Allocation.objects.filter(pk__in=[row.pk for row in rows if row.node.site == site])
-        there.update(host=str(bid.bid["V1"].get("PubAddress") or "")[:255])
+        there.update(host=str(bid.bid["V1"].get("PubAddress") or "").replace("\x00", "")[:255])
         parts_tell(deployment, [site], Desired.HOLD, now, there)
 
 
@@ -87,6 +91,21 @@ def part_release(deployment: Deployment, site: str, now: datetime) -> None:
     part_wake(part)
 
 
+def parts_retire(deployments: Sequence[Deployment], now: datetime) -> None:
+    """Tell the sites that keep containers of these deleted deployments that nothing will start again."""
+    there = (
+        Allocation.objects.filter(deployment__in=deployments)
+        .exclude(node__site="")
+        .exclude(desired=Desired.RETIRE)
+    )
+    keeping = set(there.filter(ASKED).values_list("deployment_id", "node__site"))
+    for deployment in deployments:
+        if sites := {site for key, site in keeping if key == deployment.pk}:
+            there.filter(deployment=deployment).update(desired=Desired.RETIRE)
+            parts_tell(deployment, sites, Desired.RETIRE, now)
+            deployment.parts.filter(site__in=sites).update(stop_asked_at=now)
+
+
 def part_wake(part: Part) -> None:
     """Wake a worker for the part."""
     wake(STEP, part.pk, queue=NETWORK)
@@ -102,8 +121,7 @@ def parts_ask_end(deployment: Deployment) -> None:
 
 def parts_due(now: datetime) -> QuerySet[Part, int]:
     """Return the parts with a message that is due, the longest waiting first."""
-    done = Q(state=PartState.ENDED, observed_generation__gte=F("generation"))
-    rows = Part.objects.filter(unclaimed(now), next_at__lte=now).exclude(done)
+    rows = Part.objects.filter(unclaimed(now), next_at__lte=now).exclude(SETTLED)
     return rows.order_by("next_at").values_list("pk", flat=True)[:1000]
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from datetime import datetime
 from typing import Any
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.models import Allocation, Deployment, Part
@@ -20,6 +20,7 @@ from deployments.remote.messages import JobState
 from deployments.remote.rules.believing import JobReport, Known, believed
 from deployments.remote.rules.parts import state_when_confirmed
 from deployments.remote.rules.reports import InstanceReport, Observed
+from deployments.remote.rules.wishes import wish_sent
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
 from deployments.rules import states
@@ -69,45 +70,67 @@ def report_take(part: Part, report: JobState, now: datetime) -> None:
 
 def _take_generation(part: Part, report: JobState) -> None:
     part.sequence = report.sequence
+    part.whole = part.whole and report.generation is None
     if report.generation is not None and report.generation > part.generation:
         # This site was restored from a backup, and counts on from there.
         part.generation = report.generation + 1
+        part_wake(part)
     elif report.generation is not None and report.generation != part.observed_generation:
         part.observed_generation = report.generation
         unreconciled(part.deployment)
         if not part.behind:
             part.state = state_when_confirmed(PartState(part.state))
-    part.save(update_fields=["sequence", "generation", "observed_generation", "state"])
+    part.save(update_fields=["sequence", "whole", "generation", "observed_generation", "state"])
 
 
 def _take_instances(part: Part, report: JobState, now: datetime) -> None:
-    unended = instances_of(part).exclude(status__in=ALLOCATION_TERMINAL) | instances_of(part).filter(
-        reason=UNCONFIRMED
-    )
-    rows = {(row.name, row.round): row for row in unended.select_related("node").defer("spec")}
-    started, changed, ended = [], False, False
+    over = Q(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL) & ~Q(reason=UNCONFIRMED)
+    rows = {
+        (row.name, row.round): row
+        for row in instances_of(part).exclude(over).select_related("node").defer("spec")
+    }
+    started, changed, ended, strays = [], False, False, False
     job = JobReport(report.status, report.reason, report.lease_over)
-    for one in map(InstanceReport.parse, report.allocations):
+    for one in report.instances():
         row = rows.pop((one.name, part.epoch if one.round is None else one.round), None)
-        if row is None or (observed := believed(_known(part, row), one, job, now)) is None:
-            continue
-        _node_reported(row.node, one.node_lost, now)
-        before = row.started_at, row.ended_at
-        changed |= _taken(part.deployment, row, observed)
-        if one.round is not None and row.status not in ALLOCATION_TERMINAL:
-            changed |= _ports_taken(row, one, now)
-        started += [row] if row.started_at not in (None, before[0]) else []
-        ended |= row.ended_at != before[1]
-    reached = -1 if report.generation is None else report.generation
-    if absent := [row.pk for row in rows.values() if row.generation <= reached]:
-        gone(Allocation.objects.filter(pk__in=absent), now)
-        changed = True
+        if row and _open_to(part, row, one) and (observed := believed(_known(part, row), one, job, now)):
+            _node_reported(row.node, one.node_lost, now)
+            before = row.started_at, row.ended_at
+            changed |= _taken(part.deployment, row, observed)
+            if one.round is not None and row.status not in ALLOCATION_TERMINAL:
+                changed |= _ports_taken(row, one, now)
+            started += [row] if row.started_at not in (None, before[0]) else []
+            ended |= row.ended_at != before[1]
+        wanted_here = row is not None and wish_sent(Desired(row.desired), row.status) in states.WANTED
+        strays |= one.wanted and not one.observed.ended and not wanted_here
+    if report.generation == part.observed_generation:
+        unended = (row for row in rows.values() if row.status not in ALLOCATION_TERMINAL)
+        if absent := [row.pk for row in unended if row.generation <= part.observed_generation]:
+            gone(Allocation.objects.filter(pk__in=absent), now)
+            changed = True
+    if strays and not part.behind:
+        # The site takes this generation for another one, as after a restored backup.
+        part.generation += 1
+        part.save(update_fields=["generation"])
+        part_wake(part)
     if started or ended:
         volumes_mounted_there(started, now)
         wake(COMPARE, part.site, queue=NETWORK)
     if changed:
         unreconciled(part.deployment)
         announce(part.deployment)
+
+
+def _open_to(part: Part, row: Allocation, one: InstanceReport) -> bool:
+    """Say whether a report may change an instance. An ended one runs again if a message to its inbox has started it."""
+    if row.status not in ALLOCATION_TERMINAL or row.reason == UNCONFIRMED:
+        return True
+    if part.state != PartState.ALLOCATED or part.deployment.stopping or one.observed.attempt <= row.attempt:
+        return False
+    if not one.observed.ended:
+        row.desired = Desired.RUN
+        Allocation.objects.filter(pk=row.pk).update(desired=Desired.RUN)
+    return not one.observed.ended
 
 
 def gone(rows: QuerySet[Allocation], now: datetime) -> None:

@@ -4,49 +4,62 @@ from __future__ import annotations
 
 import hashlib
 import time
-from collections.abc import Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from types import MappingProxyType
-from typing import Any
 
 from django.db import transaction
-from django.db.models import Q
+from django.db.models import F
+from django.db.models.functions import Greatest
 
 from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.bid_terms import hosts_of
 from deployments.models import Allocation, Deployment, Job
-from deployments.remote.messages import LEASE_MAX_S
+from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
+from deployments.remote.services.jobs import job_end, reported
 from deployments.rules import states
-from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.rules.states import Desired
 
 Status = Allocation.Status
 
 
-def report_of(deployment: Deployment, job: Job) -> dict[str, Any]:
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The state of a job, and the job as it was then."""
+
+    job: Job
+    state: JobState
+
+    @property
+    def digest(self) -> str:
+        """A digest that is equal for reports with the same content."""
+        return hashlib.sha256(gojson.dumpb(self.state.wire() | {"Sequence": 0})).hexdigest()
+
+
+def _report_of(deployment: Deployment, job: Job) -> Report:
     """Return the report on a job. Call it with the deployment's row locked."""
-    instances = deployment.instances.select_related("node").defer("spec").order_by("level", "pk")
-    replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
-    rows = list(instances.filter(round=job.epoch) if job.whole else instances.exclude(replaced))
+    listed = deployment.instances.filter(round=job.epoch) if job.whole else reported(deployment)
+    rows = list(listed.select_related("node").defer("spec").order_by("level", "pk"))
     with_ports = {row.node for row in rows if row.ports and not job.whole}
     hosts = hosts_of(with_ports) if with_ports else {}
     ending = deployment.stopping and deployment.status not in states.TERMINAL
-    return {
-        "EnsembleID": deployment.pk,
-        "Epoch": job.epoch,
+    state = JobState(
+        ensemble_id=deployment.pk,
+        epoch=job.epoch,
         # The number must grow even if the clock was set back.
-        "Sequence": max(time.time_ns() // 1000, job.sequence + 1),
+        sequence=max(time.time_ns() // 1000, job.sequence + 1),
         # Report the shutdown as soon as it is requested, or allocations stopped by it would look like failures.
-        "Status": states.SHUTTING_DOWN if ending else deployment.status,
-        "Reason": deployment.reason,
-        "LeaseOver": job.lapsed,
-        "Allocations": [_report(row, job, hosts.get(row.node_id, "")).document() for row in rows],
-    } | ({} if job.whole else {"Generation": job.generation})
+        status=states.SHUTTING_DOWN if ending else deployment.status,
+        reason=deployment.reason,
+        lease_over=job.lapsed,
+        generation=None if job.whole else job.generation,
+        allocations=[_instance(row, job, hosts.get(row.node_id, "")).document() for row in rows],
+    )
+    return Report(job, state)
 
 
-def _report(row: Allocation, job: Job, host: str) -> InstanceReport:
+def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
     observed = Observed(**{name: getattr(row, name) for name in COLUMNS})
     if row.restart_why and not row.progress:
         observed = replace(observed, progress=f"restarting: {row.restart_why}"[:120])
@@ -56,19 +69,14 @@ def _report(row: Allocation, job: Job, host: str) -> InstanceReport:
         round=None if job.whole else row.round,
         observed=observed,
         node_lost=row.node.lost_at is not None,
+        wanted=row.desired in states.WANTED,
         given_back=row.desired_why if row.desired == Desired.RETIRE else "",
         ports=tuple(port["public"] for port in row.ports),
         host=host,
     )
 
 
-def digest_of(report: Mapping[str, Any]) -> str:
-    """Return a digest that is equal for reports with the same content."""
-    kept = {key: value for key, value in report.items() if key != "Sequence"}
-    return hashlib.sha256(gojson.dumpb(kept)).hexdigest()
-
-
-def report_answered(deployment_id: str, now: datetime) -> dict[str, Any]:
+def report_answered(deployment_id: str, now: datetime) -> JobState:
     """Return the report on a job as the answer to its orchestrator's request, and note that the orchestrator has it.
 
     If the answer is lost, the orchestrator asks again.
@@ -76,66 +84,62 @@ def report_answered(deployment_id: str, now: datetime) -> dict[str, Any]:
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=deployment_id)
         job = Job.objects.get(pk=deployment_id)
-        report = report_of(deployment, job)
-        values: dict[str, Any] = {"told": digest_of(report), "sequence": report["Sequence"]}
-        if not job.told:
-            # This starts the regular reports. Later requests do not delay them, because a lease may depend on them.
-            values["next_at"] = now + timedelta(seconds=NUMBERS.job_report_s)
-        Job.objects.filter(pk=deployment_id).update(over=deployment.status in states.TERMINAL, **values)
-    return report
+        report = _report_of(deployment, job)
+        Job.objects.filter(pk=deployment_id).update(
+            digest=report.digest,
+            sequence=report.state.sequence,
+            over=deployment.status in states.TERMINAL,
+            # The first answer starts the regular reports. Later ones do not delay them: a lease may depend on them.
+            next_at=F("next_at") if job.digest else now + timedelta(seconds=NUMBERS.job_report_s),
+        )
+    return report.state
 
 
-def report_due(deployment_id: str, now: datetime) -> tuple[Job, dict[str, Any], str] | None:
-    """Return a job's report that is due, with its digest; None if the orchestrator already knows its content."""
+def report_due(deployment_id: str, now: datetime) -> Report | None:
+    """Return a job's report that is due; None if the orchestrator already knows its content."""
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment_id).first()
         job = Job.objects.filter(pk=deployment_id, over=False).first()
         if deployment is None or job is None:
             return None
-        report = report_of(deployment, job)
-    digest = digest_of(report)
-    if job.next_at > now and (digest == job.told or (job.told and _being_made(report))):
+        report = _report_of(deployment, job)
+    if job.next_at > now and job.digest and (report.digest == job.digest or _being_made(report.state)):
         return None
-    return job, report, digest
+    return report
 
 
-def _being_made(report: Mapping[str, Any]) -> bool:
+def _being_made(state: JobState) -> bool:
     """Return whether the only news is that the allocations are about to start.
 
     That needs no report of its own: nodes are busy at that moment, and the next report includes it.
     """
-    return report["Status"] == states.PROVISIONING and all(
-        one["status"] == Status.PENDING and not (one["progress"] or one["prepared_at"])
-        for one in report["Allocations"]
+    return state.status == states.PROVISIONING and all(
+        one.observed.status == Status.PENDING and not (one.observed.progress or one.observed.prepared_at)
+        for one in state.instances()
     )
 
 
-def report_heard(
-    job: Job,
-    report: Mapping[str, Any],
-    digest: str,
-    sent: datetime,
-    now: datetime,
-    answer: Mapping[str, Any] = MappingProxyType({}),
-) -> None:
-    """Note that the orchestrator has received the report and still wants the job.
+def report_heard(report: Report, answer: Wanted, sent: datetime, now: datetime) -> None:
+    """Note the orchestrator's answer to a report: it renews the lease, or ends the job.
 
-    The job is confirmed from the time at which the report was sent, to be safe. The answer may contain a new lease.
+    The job is confirmed from the time at which the report was sent, to be safe.
     """
-    lease_s = answer.get("LeaseSeconds")
-    # A later message of the orchestrator may have overtaken this answer.
-    row = Job.objects.filter(pk=job.pk, epoch=job.epoch, generation=job.generation)
-    if isinstance(lease_s, int | float) and 0 <= lease_s <= LEASE_MAX_S:
-        row.update(lease_s=lease_s)
-    row.update(
-        told=digest,
-        sequence=report["Sequence"],
-        confirmed_at=sent,
-        tries=0,
-        trouble="",
-        next_at=now + timedelta(seconds=NUMBERS.job_report_s),
-        over=report["Status"] in states.TERMINAL,
-    )
+    job = report.job
+    with transaction.atomic():
+        deployment = Deployment.objects.select_for_update(no_key=True).filter(pk=job.pk).first()
+        # A later message of the orchestrator may have overtaken this answer.
+        current = Job.objects.filter(pk=job.pk, epoch=job.epoch, generation=job.generation).update(
+            lease_s=F("lease_s") if answer.lease_s is None else answer.lease_s,
+            digest=report.digest,
+            sequence=Greatest("sequence", report.state.sequence),
+            confirmed_at=sent,
+            tries=0,
+            trouble="",
+            next_at=now + timedelta(seconds=NUMBERS.job_report_s),
+            over=report.state.status in states.TERMINAL,
+        )
+        if deployment is not None and current and not answer.wanted:
+            job_end(deployment, f"no longer wanted: {answer.why}".replace("\x00", "")[:1000])
 
 
 def report_lost(job: Job, why: str, now: datetime) -> None:

@@ -13,6 +13,8 @@ from typing import Any, Final
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Job, Part
+from deployments.remote.messages import OfAllocation
+from deployments.remote.rules.parts import name_between_sites
 from deployments.rules.paths import ensemble_path, path_at
 from deployments.selectors import with_id
 from node.actors.rules.envelope import Payload
@@ -41,6 +43,12 @@ def site_of(allocation: Allocation) -> str:
     return found or ""
 
 
+def naming(allocation: Allocation, agreement: Part | Job) -> OfAllocation:
+    """Return the members with which a message names an instance of a part or job."""
+    name = name_between_sites(str(allocation), allocation.round, whole=agreement.whole)
+    return OfAllocation(epoch=agreement.epoch, alloc_name=name)
+
+
 def route_to_allocation(
     allocation: Allocation,
     what: str,
@@ -57,7 +65,7 @@ def route_to_allocation(
     part = Part.objects.filter(deployment=allocation.deployment_id, site=site).first()
     if part is None:
         raise Refusal("not_found", f"{site_name(site)} never had {allocation}", status=404)
-    asked = {"Epoch": part.epoch, "AllocName": str(allocation)} | dict(payload)
+    asked = naming(allocation, part).wire() | dict(payload)
     return route_to_site(site, path_at(allocation.deployment_id, what), asked, timeout_s=timeout_s)
 
 
@@ -126,17 +134,20 @@ def to_allocation(inbox: str, behavior: str, payload: Payload) -> tuple[str, Pay
 
     A message without an `Epoch` gets the one of the job.
     """
-    row = Allocation.objects.filter(with_id(inbox)).only("deployment", "ensemble_node", "name").first()
+    row = (
+        Allocation.objects.filter(with_id(inbox)).only("deployment", "ensemble_node", "name", "round").first()
+    )
     if row is None:
         return None
     given = dict(payload) if isinstance(payload, Mapping) else {}
-    epoch = Job.objects.filter(pk=row.deployment_id).values_list("epoch", flat=True).first()
-    behaviors = OWN_BEHAVIORS if epoch is None else JOB_BEHAVIORS
+    job = Job.objects.filter(pk=row.deployment_id).first()
+    behaviors = OWN_BEHAVIORS if job is None else JOB_BEHAVIORS
     found = behaviors.get(behavior)
     if found is None:
         raise _unknown("allocation", behavior, behaviors)
-    if epoch is not None:
-        return path_at(row.deployment_id, found), {"Epoch": epoch} | given | {"AllocName": str(row)}
+    if job is not None:
+        name = naming(row, job).alloc_name
+        return path_at(row.deployment_id, found), {"Epoch": job.epoch} | given | {"AllocName": name}
     if found.startswith(OWN_INBOX):
         return found, given | {"Epoch": 0, "AllocName": inbox}
     return found, {"ID": row.deployment_id, "AllocationName": str(row)}

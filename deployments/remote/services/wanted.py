@@ -5,66 +5,83 @@ A site of release 0.3 gets the whole wanted part. For an earlier one, the same w
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
 
 from capabilities.rules.version import reaches
+from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import for_release, part_of
-from deployments.models import Allocation, Part
+from deployments.models import STOPPING, Allocation, Part
 from deployments.placement.services.commit import deadline_of
-from deployments.remote.messages import WantedInstance
+from deployments.remote.messages import (
+    AllocateRequest,
+    CommitRequest,
+    OfEpoch,
+    PartOf,
+    PartRequest,
+    StateRequest,
+    WantedInstance,
+)
 from deployments.remote.rules.leases import Lease
+from deployments.remote.rules.parts import FORBIDDEN
+from deployments.remote.rules.reports import ATTEMPTS_MAX
 from deployments.remote.rules.wishes import wish_sent
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import environment_of, instances_of
-from deployments.rules.paths import ensemble_path, path_at
+from deployments.remote.services.routing import naming
+from deployments.rules.paths import ALLOCATE, COMMIT, PART, REVERT, ensemble_path, path_at
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired, PartState
 from deployments.version.selectors import ensemble_in
 from deployments.volume.remote.selectors import as_stored
+from node.actors.rules.message import Message
 from node.models import Peer
 from node.volume.people import PEOPLE_SINCE, person_key
 
-PART: Final = "/dms/deployment/part"
-COMMIT, ALLOCATE, REVERT = "/dms/deployment/commit", "/dms/deployment/allocate", "/dms/deployment/revert"
-
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class Due:
     """The behavior to call on a site, and its request."""
 
     behavior: str
-    payload: dict[str, Any]
+    request: Message
     generation: int | None = None  # the site has reached it once it has answered
     commits: tuple[str, ...] = ()  # the keys of the instances for which it asks for room
     instance: Allocation | None = None  # the one that it concerns alone
 
+    @property
+    def payload(self) -> dict[str, object]:
+        """The request with only the members that were given: an earlier release refuses those that it lacks."""
+        return self.request.model_dump(mode="json", by_alias=True, exclude_unset=True, exclude_none=True)
 
-def message_due(part: Part, now: datetime) -> Message | None:
+
+def message_due(part: Part, now: datetime) -> Due | None:
     """Return the message to send now, None if there is none."""
-    common = {"EnsembleID": part.deployment_id, "Epoch": part.epoch}
+    if (
+        part.next_at > now
+        or part.state == PartState.REFUSED
+        or (part.state == PartState.ENDED and not part.behind)
+    ):
+        return None
     lease = lease_of(part)
     if part.state in (PartState.REVERTING, PartState.ENDED):
-        if part.next_at > now or (part.state == PartState.ENDED and not part.behind):
-            return None
-        return Message(REVERT, common, part.generation) if part.whole else _wanted_part(part, lease, now)
-    if part.state == PartState.REFUSED:
-        return None
+        revert = Due(REVERT, OfEpoch(ensemble_id=part.deployment_id, epoch=part.epoch), part.generation)
+        return revert if part.whole else _wanted_part(part, lease, now)
     if part.behind and not lease.given_up(now):
-        return _step(part, lease, now) if part.whole else _wanted_part(part, lease, now)
-    if part.next_at > now or part.state in (PartState.WANTED, PartState.ALLOCATING):
-        return None
-    return _state(part, lease, now, None)
+        if part.whole:
+            return _step(part, lease, now)
+        # The right to the ensemble outlasts the one to send parts, and suffices to stop an instance.
+        stop = _for_one(part, UNWANTED) if part.problem.get(FORBIDDEN) else None
+        return stop or _wanted_part(part, lease, now)
+    return None if part.state in (PartState.WANTED, PartState.ALLOCATING) else _state(part, lease, now, None)
 
 
-def _state(part: Part, lease: Lease, now: datetime, generation: int | None) -> Message:
-    seconds = lease.asked(now)
-    asked = {"Epoch": part.epoch} | ({} if seconds is None else {"LeaseSeconds": seconds})
-    return Message(f"{ensemble_path(part.deployment_id)}/state", asked, generation)
+def _state(part: Part, lease: Lease, now: datetime, generation: int | None) -> Due:
+    request = StateRequest(epoch=part.epoch, lease_s=lease.asked(now))
+    return Due(f"{ensemble_path(part.deployment_id)}/state", request, generation)
 
 
-def _wanted_part(part: Part, lease: Lease, now: datetime) -> Message:
+def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
     rows = list(instances_of(part).exclude(desired=Desired.RETIRE).select_related("node").defer("spec"))
     wishes = [
         WantedInstance(
@@ -72,60 +89,74 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Message:
             round=row.round,
             peer=row.node.peer_id,
             desired=wish_sent(Desired(row.desired), row.status),
-            attempts=row.attempt,
+            attempts=min(row.attempt, ATTEMPTS_MAX),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
         )
         for row in rows
     ]
-    asked = {"EnsembleID": part.deployment_id, "Epoch": part.epoch, "Generation": part.generation}
-    asked |= {"Instances": [wish.wire() for wish in wishes], "LeaseSeconds": lease.seconds}
-    if any(wish.desired not in UNWANTED for wish in wishes):
-        asked |= _ensemble(part, rows, now) | {"Environment": environment_of(part.deployment)}
     held = tuple(row.pk for row, wish in zip(rows, wishes, strict=True) if wish.desired is Desired.HOLD)
-    return Message(PART, asked, part.generation, held)
+    goes_on = any(wish.desired not in UNWANTED for wish in wishes)
+    common, ensemble = _described(part, rows if goes_on else (), now)
+    request = PartRequest(
+        **common.model_dump(exclude_unset=True),
+        generation=part.generation,
+        instances=wishes,
+        ensemble=ensemble.document() if ensemble and held else None,
+        environment=environment_of(part.deployment) if goes_on else {},
+        lease_s=lease.seconds,
+    )
+    return Due(PART, request, part.generation, held)
 
 
-def _step(part: Part, lease: Lease, now: datetime) -> Message:
+def _step(part: Part, lease: Lease, now: datetime) -> Due:
     """Return the next message towards the wanted part for a site that cannot change a part."""
-    common = {"EnsembleID": part.deployment_id, "Epoch": part.epoch}
-    rows = list(instances_of(part).filter(round=part.epoch).select_related("node").defer("spec"))
     if part.state == PartState.WANTED:
-        nodes = {row.ensemble_node: row.node.peer_id for row in rows}
-        attempts = {row.name: row.attempt for row in rows if row.attempt}
-        asked = (
-            common | _ensemble(part, rows, now) | {"Nonce": part.epoch, "Nodes": nodes, "Attempts": attempts}
+        rows = list(instances_of(part).filter(round=part.epoch).select_related("node").defer("spec"))
+        common, ensemble = _described(part, rows, now)
+        commit = CommitRequest(
+            **common.model_dump(exclude_unset=True),
+            nonce=part.epoch,
+            nodes={row.ensemble_node: row.node.peer_id for row in rows},
+            ensemble=ensemble.document() if ensemble else {},
+            attempts={row.name: min(row.attempt, ATTEMPTS_MAX) for row in rows if row.attempt},
         )
-        return Message(COMMIT, asked, part.generation, tuple(row.pk for row in rows))
+        return Due(COMMIT, commit, part.generation, tuple(row.pk for row in rows))
     if part.state == PartState.ALLOCATING:
-        values = {"Environment": environment_of(part.deployment), "LeaseSeconds": lease.seconds}
-        return Message(ALLOCATE, common | values, part.generation)
-    for row in rows:
-        if (
-            row.generation > part.observed_generation
-            and row.stopping
-            and row.status not in ALLOCATION_TERMINAL
-        ):
-            resumes = row.status == Allocation.Status.PENDING and not row.execution_id
-            verb = "shutdown" if row.desired in UNWANTED else "start" if resumes else "restart"
-            asked = {"Epoch": part.epoch, "AllocName": str(row)}
-            return Message(path_at(part.deployment_id, verb), asked, instance=row)
-    return _state(part, lease, now, part.generation)
+        allocate = AllocateRequest(
+            ensemble_id=part.deployment_id,
+            epoch=part.epoch,
+            environment=environment_of(part.deployment),
+            lease_s=lease.seconds,
+        )
+        return Due(ALLOCATE, allocate, part.generation)
+    return _for_one(part, Desired) or _state(part, lease, now, part.generation)
 
 
-def _ensemble(part: Part, rows: Sequence[Allocation], now: datetime) -> dict[str, Any]:
-    """Return the members that tell a site what these instances run, and for whom."""
+def _for_one(part: Part, wishes: Iterable[Desired]) -> Due | None:
+    """Return the message for an instance whose site does not know that its attempt has to end, if there is one."""
+    unaware = instances_of(part).filter(
+        STOPPING, desired__in=list(wishes), generation__gt=part.observed_generation
+    )
+    if (row := unaware.exclude(status__in=ALLOCATION_TERMINAL).defer("spec").first()) is None:
+        return None
+    resumes = row.status == Allocation.Status.PENDING and not row.execution_id
+    verb = "shutdown" if row.desired in UNWANTED else "start" if resumes else "restart"
+    return Due(path_at(part.deployment_id, verb), naming(row, part), instance=row)
+
+
+def _described(part: Part, rows: Sequence[Allocation], now: datetime) -> tuple[PartOf, Ensemble | None]:
+    """Return for whom a site runs these instances, and their part of the ensemble in the form for its release."""
     deployment = part.deployment
+    common = PartOf(ensemble_id=deployment.pk, epoch=part.epoch)
     ensemble = ensemble_in(deployment.version_id)
     placed = sorted((row for row in rows if row.ensemble_node in ensemble.nodes), key=lambda row: row.round)
     nodes = {row.ensemble_node: row.node for row in placed}
     if not nodes:
-        return {}
+        return common, None
     release = Peer.objects.filter(did=part.site).values_list("version", flat=True).first() or ""
     stored, expected = as_stored(deployment, part_of(ensemble, nodes), nodes)
-    later = {"Person": person_key(deployment.owner.did, part.site), "Volumes": expected}
-    return (later if reaches(release, PEOPLE_SINCE) else {}) | {
-        "Name": deployment.name,
-        "Deadline": deadline_of(deployment, now).isoformat(),
-        "Ensemble": for_release(stored, release).document(),
-    }
+    common.name, common.deadline = deployment.name, deadline_of(deployment, now)
+    if reaches(release, PEOPLE_SINCE):
+        common.person, common.volumes = person_key(deployment.owner.did, part.site), expected
+    return common, for_release(stored, release)

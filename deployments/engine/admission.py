@@ -1,0 +1,168 @@
+"""Gives room to the instances of a job. New ones need a bid, and ended ones what a bid would need now.
+
+The ensemble of a message counts only for the instances that it creates. Each instance keeps that version, so a later
+message changes neither what it runs nor what it counts for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import runtime_of
+from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.predecessors import verified_predecessors
+from deployments.engine import instances
+from deployments.engine.wishes import reopen
+from deployments.ensemble.model import Ensemble
+from deployments.models import Allocation, Deployment, Job
+from deployments.placement.services.commit import commit_placement
+from deployments.quota.services import demand_in, enforce
+from deployments.remote.messages import INSTANCES_MAX, PartOf, WantedInstance
+from deployments.remote.services import bids, jobs
+from deployments.rules.demand import LASTS, Demand
+from deployments.rules.states import COMMITTING, Desired
+from deployments.rules.versions import only
+from deployments.services.timeline import record
+from deployments.version.selectors import ensembles_of
+from deployments.version.services import version_add, version_create
+from deployments.volume.remote.selectors import demand_stored
+from node.models import Node
+
+
+def admit(
+    invoker: Identity,
+    deployment: Deployment | None,
+    asked: PartOf,
+    ensemble: Ensemble | None,
+    nonce: int,
+    held: Sequence[WantedInstance],
+    now: datetime,
+) -> Deployment:
+    """Commit the new instances of one round, for which this site must have bid. Return the job, which may be new."""
+    nodes = (
+        {name: node.name for node in ensemble.nodes.values() for name in node.allocations} if ensemble else {}
+    )
+    if ensemble is None or not all(one.name in nodes for one in held):
+        raise Refusal("invalid_request", "Ensemble does not have every allocation of Instances", status=400)
+    if deployment is not None and deployment.delete_wanted:
+        deployment.delete()
+        deployment = None
+    bid_for = only(ensemble, [one.name for one in held])
+    chosen = bids.Chosen(asked.ensemble_id, nonce, {nodes[one.name]: one.peer for one in held})
+    providers, request = bids.bids_take(invoker, chosen, bid_for, now)
+    demand_stored(invoker, asked.volumes)
+    lasts_s, kept = runtime_of(request.request), []  # the ensemble does not say how long it lasts
+    if deployment is not None:
+        _refuse_unreportable(deployment, held)
+        kept = _kept(deployment)
+        lasts_s = _announced_s(deployment) or lasts_s
+    demand = _demand([*kept, bid_for], lasts_s)
+    predecessors = verified_predecessors(request, asked.person)
+    enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
+    if deployment is None:
+        deployment = _create(invoker, asked, ensemble, next(iter(providers.values())), now)
+    else:
+        go_on(deployment, asked, now)
+        version_add(deployment, ensemble, author=invoker.did)
+    deployment.attempt, deployment.predecessors = held[0].round, predecessors
+    deployment.demand, deployment.only_tasks = demand.document(), ensemble.only_tasks
+    deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks"])
+    # The levels of `depends_on` also count the allocations that run already.
+    placed = replace(ensemble, nodes=bid_for.nodes)
+    commit_placement(deployment, placed, providers, None, attempts={one.name: one.attempts for one in held})
+    until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
+    Job.objects.filter(pk=deployment.pk).update(committed_until=until)
+    record(deployment, "commit", f"committed for {invoker}", actor=invoker.did)
+    return deployment
+
+
+def readmit(
+    invoker: Identity, deployment: Deployment, asked: PartOf, rows: Sequence[Allocation], now: datetime
+) -> None:
+    """Give ended instances room and their next attempts. Raise Refusal if this site would not bid for them now."""
+    bids.refuse_declined(invoker, deployment, rows)
+    demand_stored(invoker, asked.volumes)
+    enforce(invoker, demand_in(deployment), without=deployment.pk)
+    for row in rows:
+        instances.again(deployment, row, f"asked for by {invoker}", now)
+    instances.resume(deployment, Allocation.objects.filter(pk__in=[row.pk for row in rows]), now)
+
+
+def go_on(deployment: Deployment, asked: PartOf, now: datetime) -> None:
+    """Let a job take more work: open it again if it has ended, and refuse for a moment if it is ending."""
+    if deployment.completed_at is not None:
+        reopen(deployment, _deadline(asked, now))
+        Job.objects.filter(pk=deployment.pk).update(lapsed=False, confirmed_at=now)
+    elif deployment.stopping:
+        raise jobs.ending(asked.epoch)
+    elif not _announced_s(deployment):  # that time counts from the deadline
+        deployment.deadline_at = _deadline(asked, now)
+    deployment.person = deployment.person or asked.person
+    deployment.save(update_fields=["deadline_at", "person"])
+
+
+def recount(deployment: Deployment) -> None:
+    """Let a job count for its site's quota with the instances that are not retired."""
+    deployment.demand = _demand(_kept(deployment), deployment.demand.get(LASTS)).document()
+    deployment.save(update_fields=["demand"])
+
+
+def _announced_s(deployment: Deployment) -> float | None:
+    """Return after which time an unfinished job must have ended. It may have passed the queue for that."""
+    return deployment.demand.get(LASTS) if deployment.completed_at is None else None
+
+
+def _kept(deployment: Deployment) -> list[Ensemble]:
+    return ensembles_of(deployment.instances.exclude(desired=Desired.RETIRE).only("name", "version", "round"))
+
+
+def _demand(ensembles: Iterable[Ensemble], lasts_s: float | None) -> Demand:
+    each = [demand_of(one) for one in ensembles]
+    return Demand(
+        tuple(part for one in each for part in one.parts),
+        frozenset(port for one in each for port in one.static),
+        sum(one.dynamic for one in each),
+        frozenset(name for one in each for name in one.executors),
+        lasts_s,
+    )
+
+
+def _refuse_unreportable(deployment: Deployment, held: Sequence[WantedInstance]) -> None:
+    """Raise Refusal unless a report can list the new instances, and tell them from the others."""
+    if deployment.instances.filter(round=held[0].round).exists():
+        detail = f"round {held[0].round} has placed its instances here already"
+        raise Refusal("no_bid", detail, status=409, hint="ask for bids again")
+    if jobs.reported(deployment).count() + len(held) > INSTANCES_MAX:
+        raise Refusal("too_many_instances", f"a job has at most {INSTANCES_MAX} instances", status=409)
+
+
+def _create(invoker: Identity, asked: PartOf, ensemble: Ensemble, node: Node, now: datetime) -> Deployment:
+    deployment = Deployment.objects.create(
+        id=asked.ensemble_id,
+        version=version_create(asked.ensemble_id, 1, ensemble, author=invoker.did),
+        owner=invoker,
+        orchestrator=node,
+        site=invoker.did,
+        person=asked.person,
+        name=(asked.name or ", ".join(ensemble.allocations))[:60],
+        metadata=dict(ensemble.metadata),
+        status=COMMITTING,
+        deadline_at=_deadline(asked, now),
+    )
+    next_at = now + timedelta(seconds=NUMBERS.job_report_s)
+    Job.objects.create(
+        deployment=deployment, site=invoker.did, epoch=asked.epoch, confirmed_at=now, next_at=next_at
+    )
+    return deployment
+
+
+def _deadline(asked: PartOf, now: datetime) -> datetime:
+    """Return the deadline of a message, at most as late as this site's own people may ask for: it holds room."""
+    if asked.deadline is None:
+        return now + timedelta(seconds=NUMBERS.deployment_deadline_s)
+    return min(max(asked.deadline, now), now + timedelta(seconds=NUMBERS.deployment_deadline_max_s))
