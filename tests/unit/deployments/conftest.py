@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from node.models import Peer
 from node.outside import OUTSIDE
 from tests.unit.deployments.played_site import Provider, known
 from tests.unit.node.doorway import House, house
@@ -20,8 +21,15 @@ def here(monkeypatch: pytest.MonkeyPatch) -> Iterator[House]:
 
 
 @pytest.fixture
-def there(here: House) -> Iterator[Provider]:
+def release() -> str:
+    """The release that the played site has told; empty as long as it has told none."""
+    return ""
+
+
+@pytest.fixture
+def there(here: House, release: str) -> Iterator[Provider]:
     provider = Provider()
     with reachable(provider.other):
         known(here, provider)
+        Peer.objects.update(version=release)
         yield provider

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import defaultdict
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
@@ -16,25 +17,74 @@ from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
 from deployments.bids.rules.signed import Terms, bid_sign
 from deployments.bids.services import rounds
+from deployments.engine import due
 from deployments.engine.advance import deployment_advance
-from deployments.models import BidRequest, Deployment, Share
+from deployments.models import BidRequest, Deployment, Part
+from deployments.remote.messages import JobState
+from deployments.remote.services.provider_messages import job_reported
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from node.capability.rules.location import Coordinates
 from node.models import Node, Onboarding, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import peer_learn
+from node.peers.services.remote_nodes import node_learn
 from tests.unit.deployments import world
 from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
 from workers.tasks import sites
 
 PORTS = {"one": [{"public": 20001, "private": 80, "protocol": "tcp"}]}
+# The releases of a site that knows only whole parts, and of one that can change them.
+WHOLE, CHANGING = "0.2.0", "0.3.0"
+whole_only = pytest.mark.parametrize("release", [WHOLE])
+changing_only = pytest.mark.parametrize("release", [CHANGING])
+
+
+@pytest.fixture(name="release", params=[WHOLE, CHANGING])
+def either_release(request: pytest.FixtureRequest) -> str:
+    """Let the tests of the module that imports this run with a provider of each release."""
+    return str(request.param)
+
+
+@dataclass
+class PlayedJob:
+    """What a played provider knows of one ensemble: its instances by name and round."""
+
+    epoch: int = 0  # 0 without a commit
+    generation: int = 0
+    instances: dict[tuple[str, int], dict[str, Any]] = field(default_factory=dict)
+
+    def step_of(self, asked: dict[str, Any]) -> str:
+        wishes = {(one["Name"], one["Round"]): one["Desired"] for one in asked["Instances"]}
+        had = {key: one["Desired"] for key, one in self.instances.items()}
+        if any(wish == "hold" and key not in had for key, wish in wishes.items()):
+            return "commit"
+        if any(wish == "run" and had.get(key) in ("hold", "standby") for key, wish in wishes.items()):
+            return "allocate"
+        return "revert" if set(wishes.values()) <= {"stop"} else "part"
+
+    def take(self, asked: dict[str, Any]) -> None:
+        if asked["Generation"] <= self.generation:
+            return
+        wishes = {(one["Name"], one["Round"]): one for one in asked["Instances"]}
+        begun = {
+            key: one for key, one in self.instances.items() if one["Desired"] in ("run", "stop", "retire")
+        }
+        retired = {key: one | {"Desired": "retire"} for key, one in begun.items()}
+        # A later instance of an allocation replaces the earlier one.
+        names = {name for name, _ in wishes}
+        self.instances = {key: one for key, one in retired.items() if key[0] not in names} | wishes
+        self.generation = asked["Generation"]
 
 
 @dataclass
 class Provider:
-    """Another site with one node, which bids for everything and does what it is told, unless a test says otherwise."""
+    """Another site with one node, which bids for everything and does what it is told, unless a test says otherwise.
+
+    It answers the messages of every release. A wanted part counts as the step of a whole one that does the same:
+    `commit`, `allocate` or `revert`. Any other counts as `part`.
+    """
 
     other: Other = field(default_factory=Other)
     price: str = ""
@@ -49,6 +99,9 @@ class Provider:
     last: str = ""  # with its answer to this it is gone
     started_at: str = field(default_factory=lambda: timezone.now().isoformat())
     committed: dict[str, Any] = field(default_factory=dict)
+    jobs: defaultdict[str, PlayedJob] = field(default_factory=lambda: defaultdict(PlayedJob))
+    prepared: bool = False  # what stands by
+    ports: dict[str, list[int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         self.other.answer = self.answer
@@ -60,6 +113,9 @@ class Provider:
     def answer(self, envelope: Envelope) -> Any:
         asked = envelope.payload()
         word = envelope.behavior.rsplit("/", 1)[1]
+        key = asked.get("EnsembleID") or envelope.behavior.split("/")[3]
+        job = self.jobs[key]
+        word = job.step_of(asked) if word == "part" else word
         self.told.append(word)
         if word == self.last:
             self.other.failures = [Unreachable("connect", "nobody listens")] * 99
@@ -71,9 +127,14 @@ class Provider:
             return self.odd[word]
         if word == "request":
             return {"EnsembleID": asked["ID"], "Nonce": asked["Nonce"], "Bids": self.spoil(self.bids(asked))}
-        if word == "commit":
+        if word != "commit" and not job.epoch:
+            raise Refusal("not_found", "no job here", status=404)
+        job.epoch = asked["Epoch"]
+        if "Generation" in asked:
+            job.take(asked)
+        elif word == "commit":
             return {"Ports": PORTS, "Host": "there.example", "Until": ""}
-        return self.report(asked.get("EnsembleID") or envelope.behavior.split("/")[3], asked["Epoch"])
+        return self.report(key)
 
     def bids(self, asked: dict[str, Any]) -> list[dict[str, Any]]:
         price = {"amount": self.price, "currency": "EUR"} if self.price else {}
@@ -97,15 +158,42 @@ class Provider:
             for item in asked["Request"]
         ]
 
-    def report(self, key: str, epoch: int, **more: Any) -> dict[str, Any]:
-        rows = [
-            {"node": "m" if name == "two" else "n", "name": name, "status": status, "attempt": 1}
-            | ({"started_at": self.started_at} if status == "running" else {})
-            for name, status in self.states.items()
-        ]
+    def row(self, name: str, status: str, attempt: int = 1) -> dict[str, Any]:
+        row = {"node": "m" if name == "two" else "n", "name": name, "status": status, "attempt": attempt}
+        return row | ({"started_at": self.started_at} if status == "running" else {})
+
+    def instance(self, wish: dict[str, Any]) -> dict[str, Any]:
+        name, desired = wish["Name"], wish["Desired"]
+        status = "pending" if desired in ("hold", "standby") else self.states.get(name, "pending")
+        if (
+            desired in ("stop", "retire")
+            and self.status in states.TERMINAL
+            and status in ("pending", "running")
+        ):
+            status = "terminated"
+        attempt = (
+            wish["Attempts"]
+            if desired in ("hold", "standby")
+            else max(1, wish["Attempts"], wish["DesiredAttempt"])
+        )
+        return self.row(name, status, attempt) | {
+            "round": wish["Round"],
+            "prepared_at": self.started_at if self.prepared and desired != "hold" else "",
+            "wanted": desired in states.WANTED,
+            "ports": self.ports.get(name, []),
+            "host": "there.example",
+        }
+
+    def report(self, key: str, epoch: int = 0, **more: Any) -> dict[str, Any]:
+        job = self.jobs[key]
+        if job.generation:
+            rows = [self.instance(wish) for wish in job.instances.values()]
+            more = {"Generation": job.generation} | more
+        else:
+            rows = [self.row(name, status) for name, status in self.states.items()]
         return {
             "EnsembleID": key,
-            "Epoch": epoch,
+            "Epoch": epoch or job.epoch,
             "Sequence": time.time_ns() // 1000,
             "Status": self.status,
             "Reason": "",
@@ -114,9 +202,9 @@ class Provider:
         } | more
 
 
-def known(here: House, provider: Provider) -> None:
+def known(here: House, provider: Provider, *paths: str) -> None:
     peer_learn(provider.other.record(), Peer.Via.JOINED)
-    token = provider.other.token(here.node.identity.did, "/dms/deployment")
+    token = provider.other.token(here.node.identity.did, *paths or ["/dms/deployment"])
     Anchor.objects.create(
         context=CONTEXT,
         kind=Anchor.Kind.PROVIDE,
@@ -154,8 +242,42 @@ def bids_in(deployment: Deployment) -> BidRequest:
 
 
 def steps(deployment: Deployment) -> None:
-    for share in Share.objects.filter(deployment=deployment).order_by("pk"):
-        sites.step(share.pk)
+    for part in Part.objects.filter(deployment=deployment).order_by("pk"):
+        sites.step(part.pk)
+
+
+def reports(there: Provider, deployment: Deployment, report: dict[str, Any] | None = None) -> str:
+    """Let the site report; return why its job is not wanted, if it is not."""
+    state = JobState.model_validate(report or there.report(deployment.pk))
+    return job_reported(there.other.did, state, timezone.now())
+
+
+def asks(deployment: Deployment) -> None:
+    """Let the pause before the next message to each site be over."""
+    Part.objects.update(next_at=timezone.now())
+    steps(deployment)
+
+
+def silent_for(since: timedelta) -> list[str]:
+    """Let the sites not have been heard of for so long, and sweep. Return the deployments that the sweep found."""
+    Part.objects.update(heard_at=timezone.now() - since)
+    found = due.with_silent_sites(timezone.now())
+    for key in found:
+        deployment_advance(key)
+    return found
+
+
+def handed_over(deployment: Deployment, name: str) -> Part:
+    """Put an instance on a further site, as far on as the first. No worker sends its messages; return its part."""
+    other = Other(name="further")
+    node = node_learn(
+        peer_learn(other.record(), Peer.Via.JOINED), other.key.public.peer_id(), other.actor, {}
+    )
+    deployment.allocations.filter(name=name).update(node=node)
+    part = deployment.parts.get()
+    part.pk, part.site, part.lease_until = None, other.did, timezone.now() + timedelta(hours=1)
+    part.save()
+    return part
 
 
 def again(deployment: Deployment) -> Deployment:

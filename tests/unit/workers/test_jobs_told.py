@@ -13,13 +13,13 @@ from capabilities.models import Token
 from capabilities.services import authorize, identity_for_peer
 from deployments.bids.rules.request import Requested
 from deployments.models import Job
-from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from deployments.rules.paths import ensemble_path
 from node.models import Node, Onboarding, Peer
 from node.outside import OUTSIDE
 from node.peers.services.peers import peer_learn
 from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House, house
 from tests.unit.node.other_site import Other, reachable
@@ -46,10 +46,10 @@ def orchestrator(here: House) -> Iterator[Other]:
     with reachable(Other(answer=lambda envelope: {"Wanted": True})) as other:
         peer_learn(other.record(), Peer.Via.JOINED)
         owner = identity_for_peer(other.did)
-        ensemble, _ = parse_or_refuse(world.ensemble({"one": world.allocation("service")}))
+        tree = world.ensemble({"one": world.allocation("service")})
+        ensemble, _ = parse_or_refuse(tree)
         request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
-        asked: dict[str, Any] = {"ensemble": ensemble.document(), "peers": {"here": here.node.peer_id}}
-        jobs.job_commit(owner, jobs.Commitment(ensemble_id=ID, epoch=1, nonce=1, **asked), timezone.now())
+        commit(owner, here.node, tree)
         yield other
 
 
@@ -61,3 +61,15 @@ def test_whose_job_is_told_may_ask_for_its_log_however_long_it_runs(orchestrator
         Job.objects.update(next_at=timezone.now() - timedelta(seconds=1))
         sites.report(ID)
         assert authorize(identity_for_peer(orchestrator.did), path).allowed
+
+
+@pytest.mark.parametrize("odd", ["x", {}, {"Wanted": True, "LeaseSeconds": "long"}])
+def test_an_answer_that_makes_no_sense_confirms_the_job_and_changes_no_lease(
+    orchestrator: Other, odd: Any
+) -> None:
+    orchestrator.answer = lambda envelope: odd
+    before = timezone.now()
+    Job.objects.update(next_at=before, lease_s=20)
+    sites.report(ID)
+    job = Job.objects.get()
+    assert (job.lease_s, job.confirmed_at > before, job.deployment.stopping) == (20, True, False)

@@ -10,9 +10,10 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import identity_for_peer
+from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Deployment, Job
-from deployments.remote.services import ended_jobs, jobs
 from node.workers.rules import HOST_VARIABLE
+from tests.unit.deployments.played_orchestrator import allocate
 from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
 from tests.unit.workers.test_jobs_told import ID, here, orchestrator  # noqa: F401 - fixtures
@@ -27,7 +28,7 @@ STOP_S = NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
 @pytest.fixture
 def killed(orchestrator: Other, monkeypatch: pytest.MonkeyPatch) -> list[str]:  # noqa: F811
     """Let the job run with a lease, and return the executions that are killed."""
-    jobs.job_allocate(identity_for_peer(orchestrator.did), ID, 1, {}, LEASE_S, timezone.now())
+    allocate(identity_for_peer(orchestrator.did), lease_s=LEASE_S)
     Allocation.objects.update(status=Allocation.Status.RUNNING, execution_id="one-1")
     found: list[str] = []
     engine = SimpleNamespace(kill=lambda execution_id, *_: found.append(execution_id))
@@ -73,7 +74,7 @@ def test_a_late_answer_does_not_save_a_job_whose_lease_was_over(
     keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent_for(LEASE_S + 0.1, due=False)
-    ended_jobs.jobs_let_go(timezone.now())
+    deployment_advance(ID)
     keeper.turn()
     assert killed == []
     silent_for(0, due=False)
@@ -91,7 +92,7 @@ def test_a_worker_node_kills_only_what_the_host_node_has_ended(
     silent_for(LEASE_S + STOP_S + 1)
     keeper.turn()
     assert (killed, renewed(), Job.objects.get().lapsed) == ([], False, False)
-    ended_jobs.jobs_lapse(timezone.now())
+    deployment_advance(ID)
     keeper.turn()
     assert killed == ["one-1"]
 
@@ -100,9 +101,10 @@ def test_the_next_round_of_a_job_does_not_inherit_the_end_of_the_last(
     keeper: Leases, killed: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     silent_for(LEASE_S + 0.1, due=False)
-    ended_jobs.jobs_let_go(timezone.now())
+    deployment_advance(ID)
     keeper.turn()
-    Deployment.objects.update(stop_wanted=False, fail_wanted=False)
+    Deployment.objects.update(desired="run", failure="")
+    Allocation.objects.update(desired="run")
     Job.objects.update(epoch=2, lapsed=False)
     silent_for(0, due=False)
     later = timezone.now() + timedelta(seconds=STOP_S)

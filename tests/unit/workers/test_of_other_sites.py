@@ -19,17 +19,21 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
 from deployments.logs.cursor import SECOND_NS, Cursor, pack
 from deployments.logs.query import LogQuery
-from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Share
+from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Part
 from deployments.outside import Command, Unopened
-from deployments.remote.services.reports import report_take
+from deployments.remote.messages import JobState
+from deployments.remote.services.received_reports import report_take
 from deployments.rules import states
+from deployments.version.services import version_add
 from node.actors.rules.envelope import Envelope
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import peer_learn
 from node.peers.services.remote_nodes import node_learn
+from tests.support.rows import instance_row
 from tests.support.tls_proxy import TlsProxy, tls_proxy
 from tests.unit.deployments import world
+from tests.unit.deployments.played_site import asks, steps
 from tests.unit.node.doorway import House, house
 from tests.unit.node.host_seen import HostSeen, host_sees
 from tests.unit.node.other_site import Other, reachable
@@ -105,28 +109,14 @@ def row(here: House, there: Provider) -> Allocation:
     node = node_learn(peer, there.key.public.peer_id(), there.actor, {})
     tree = world.ensemble({"one": world.allocation("service")})
     deployment = world.submit(here.node, here.person, tree)
-    Deployment.objects.filter(pk=deployment.pk).update(status=states.RUNNING)
-    Share.objects.create(
-        deployment=deployment,
-        site=there.did,
-        epoch=3,
-        state=Share.State.ALLOCATED,
-        nodes={"here": str(node.pk)},
+    Deployment.objects.filter(pk=deployment.pk).update(
+        status=states.RUNNING, running_at=timezone.now(), attempt=3
     )
-    return Allocation.objects.create(
-        id=f"{deployment.pk}_here.one",
-        deployment=deployment,
-        owner=here.person,
-        node=node,
-        ensemble_node="here",
-        name="one",
-        type="service",
-        executor="process",
-        spec={},
-        dns_name="one",
-        status="running",
-        attempt=1,
-        execution_id="x-1",
+    Part.objects.create(
+        deployment=deployment, site=there.did, epoch=3, whole=True, state=Part.State.ALLOCATED
+    )
+    return instance_row(
+        deployment, node, "here.one", round=3, status="running", attempt=1, execution_id="x-1"
     )
 
 
@@ -175,11 +165,14 @@ def test_a_follower_goes_on_where_it_was_once_the_site_is_back(row: Allocation, 
 
 
 def test_the_log_of_what_has_ended_is_kept_here(row: Allocation, there: Provider) -> None:
-    share = Share.objects.get()
+    part = Part.objects.get()
     told = {"name": "one", "node": "here", "status": "completed", "attempt": 1, "exit_code": 0}
     told["ended_at"] = timezone.now().isoformat()
     assert logs.due(timezone.now()) == []
-    assert report_take(share, {"Sequence": 9, "Allocations": [told]}, timezone.now())
+    report = JobState(
+        ensemble_id=row.deployment_id, epoch=3, sequence=9, status="Completed", allocations=[told]
+    )
+    report_take(part, report, timezone.now())
     assert logs.due(timezone.now()) == [row.pk]
     logs.keep_if_due(row.pk)
     assert logs.due(timezone.now()) == []
@@ -217,53 +210,61 @@ def test_a_log_that_is_gone_there_is_not_asked_for_for_ever(row: Allocation, the
     assert logs.due(timezone.now()) == []
 
 
+def beside_another(row: Allocation) -> None:
+    """Give the allocation a neighbour, so that its stop does not end the part."""
+    tree = world.ensemble({name: world.allocation("service") for name in ("one", "two")})
+    version_add(row.deployment, world.parse_or_refuse(tree)[0], author="")
+    instance_row(
+        row.deployment, row.node, "here.two", round=3, status="running", attempt=1, execution_id="y-1"
+    )
+
+
+def controls(there: Provider) -> list[str]:
+    return [what for what, _ in there.asked if what != "state"]
+
+
 def test_restart_and_stop_are_asked_of_the_site(row: Allocation, there: Provider) -> None:
-    allocation_restart_ask(row, actor="did:key:x", name="alice")
-    allocation_stop_ask(row, actor="did:key:x", name="alice")
-    assert [what for what, _ in there.asked] == ["restart", "shutdown"]
+    beside_another(row)
+    for ask in (allocation_restart_ask, allocation_stop_ask):
+        ask(row, actor="did:key:x", name="alice")
+        steps(row.deployment)
+    assert controls(there) == ["restart", "shutdown"]
     texts = list(DeploymentEvent.objects.filter(allocation=row).values_list("text", flat=True))
     assert texts == [
         "alice asked to restart here.one",
         "alice asked to stop here.one",
     ]
-    row.refresh_from_db()
-    assert row.stop_wanted
-    there.refusal = Refusal("allocation_not_running", "it is being stopped", status=409)
     with pytest.raises(Refusal, match="it is being stopped"):
         allocation_stop_ask(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
-    assert row.stop_wanted
-    Allocation.objects.update(stop_wanted=False)
-    there.refusal = Refusal("allocation_not_running", "it is completed", status=409)
-    with pytest.raises(Refusal, match="it is completed"):
+    assert row.stopping
+    Allocation.objects.filter(pk=row.pk).update(desired="run", status="completed")
+    with pytest.raises(Refusal, match="is completed"):
         allocation_stop_ask(row, actor="did:key:x", name="alice")
     row.refresh_from_db()
-    assert not row.stop_wanted
+    assert not row.stopping
     assert DeploymentEvent.objects.filter(allocation=row).count() == 2
     Deployment.objects.update(status=states.COMPLETED)
     with pytest.raises(Refusal, match="only while it is Running"):
         allocation_stop_ask(row, actor="did:key:x", name="alice")
 
 
-def test_a_stop_that_nobody_answers_may_have_happened_and_can_be_asked_for_again(
-    row: Allocation, there: Provider
+@pytest.mark.parametrize(
+    "fault",
+    [Unreachable("answer", "no answer in time"), Unreachable("connect", "nobody listens", again=True)],
+)
+def test_a_stop_that_nobody_answers_stays_wanted_and_is_sent_again(
+    row: Allocation, there: Provider, fault: Unreachable
 ) -> None:
-    there.failures = [Unreachable("answer", "no answer in time") for _ in range(9)]
-    with pytest.raises(Unreachable):
-        allocation_stop_ask(row, actor="did:key:x", name="alice")
-    row.refresh_from_db()
-    assert row.stop_wanted
-    there.failures = []
+    beside_another(row)
+    there.failures = [fault] * 9
     allocation_stop_ask(row, actor="did:key:x", name="alice")
-    assert [what for what, _ in there.asked] == ["shutdown"]
-
-
-def test_a_stop_that_has_not_arrived_is_not_wanted_any_more(row: Allocation, there: Provider) -> None:
-    there.failures = [Unreachable("connect", "nobody listens", again=True) for _ in range(9)]
-    with pytest.raises(Unreachable):
-        allocation_stop_ask(row, actor="did:key:x", name="alice")
+    steps(row.deployment)
     row.refresh_from_db()
-    assert not row.stop_wanted
+    assert (row.stopping, controls(there)) == (True, [])
+    there.failures = []
+    asks(row.deployment)
+    assert controls(there) == ["shutdown"]
 
 
 def test_usage_is_sampled_once_and_by_the_clock_of_this_site(row: Allocation, there: Provider) -> None:

@@ -16,12 +16,12 @@ from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.locks import PREFIX
 from deployments.nodes.services.reconciliation import leftovers_mend
-from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from node.machine.services.ledger import expire, ledger
 from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
 
 pytestmark = pytest.mark.django_db
@@ -120,19 +120,7 @@ def test_the_same_question_keeps_it_once_and_the_next_round_anew(node: Node, oth
 
 def test_a_commit_takes_the_place_of_what_was_kept(node: Node, other: Identity) -> None:
     asked(node, other, FIRST)
-    ensemble, _ = parse_or_refuse(large(node))
-    jobs.job_commit(
-        other,
-        jobs.Commitment(
-            ensemble_id=FIRST,
-            epoch=1,
-            nonce=1,
-            ensemble=ensemble.document(),
-            peers={"here": node.peer_id},
-            deadline_at=timezone.now() + timedelta(minutes=5),
-        ),
-        timezone.now(),
-    )
+    commit(other, node, large(node), key=FIRST)
     assert not Reservation.objects.get().allocation_id.startswith(PREFIX)
     assert PortReservation.objects.get().allocation_id == Reservation.objects.get().allocation_id
 

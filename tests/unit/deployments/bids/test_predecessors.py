@@ -15,7 +15,6 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.services import rounds
 from deployments.bids.services.predecessors import claimant_of, verified_predecessors
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.plan.services import plan
 from deployments.price.services import limit_set, question_of
@@ -24,7 +23,6 @@ from deployments.queue.services.endings import endings
 from deployments.queue.services.holdings import holdings_on
 from deployments.quota.services import demand_in, enforce, quota_set, used_by
 from deployments.remote.messages import BidRequestMessage
-from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from deployments.volume.places import places_of
 from node.machine.services import ledger
@@ -32,6 +30,7 @@ from node.models import Node, Peer, Reservation, Volume
 from node.outside import OUTSIDE
 from node.volume.people import person_key
 from tests.unit.deployments import played_site, world
+from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.played_site import Provider
 from tests.unit.node.doorway import House
 
@@ -173,11 +172,7 @@ def gets_bid(asker: Identity, key: str, **members: Any) -> bool:
 
 def job(node: Node, asker: Identity, person: str) -> None:
     assert gets_bid(asker, OLD)
-    part = part_of(world.parse_or_refuse(tree(2, 20_000))[0], ["here"]).document()
-    asked = jobs.Commitment(
-        ensemble_id=OLD, epoch=1, nonce=1, ensemble=part, peers={"here": node.peer_id}, person=person
-    )
-    jobs.job_commit(asker, asked, timezone.now())
+    commit(asker, node, tree(2, 20_000), key=OLD, person=person)
 
 
 @pytest.mark.parametrize("preferences", [{}, {"lock_bids": 60}])

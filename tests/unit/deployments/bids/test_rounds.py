@@ -6,20 +6,21 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from deployments.placement.services.negotiation import allocations_delete
 from django.utils import timezone
 
 from capabilities.models import Anchor
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.bids.services import rounds
 from deployments.engine.advance import deployment_advance
 from deployments.matching import Links
-from deployments.models import Allocation, BidRequest, Deployment, Share
+from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.placement.services import edges
 from deployments.placement.services.edges import edges_measure
 from deployments.remote.services.provider_messages import bids_arrived
 from deployments.rules import states
+from deployments.rules.failures import NODE_LOST
 from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import Provider, again, bids_in, steps, submitted
@@ -94,7 +95,7 @@ def test_without_anybody_who_collects_this_site_takes_what_it_can(
 
 def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provider) -> None:
     submitted(here)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     sites.collect(BidRequest.objects.get().pk)
     assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
 
@@ -113,7 +114,7 @@ def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
     there.refuses.clear()
     ago = timezone.now() - timedelta(seconds=NUMBERS.share_refused_s)
     BidRequest.objects.update(created_at=ago)
-    Share.objects.update(stop_asked_at=ago)
+    Part.objects.update(refused_at=ago)
     deployment_advance(deployment.pk)
     bids_in(deployment)
     steps(deployment)
@@ -170,12 +171,11 @@ def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_
     world.started(Allocation.objects.get(name="one"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     # As if its machine had been lost.
-    allocations_delete(deployment, ["n"])
-    Deployment.objects.update(status=states.UPDATING, updated_at=timezone.now())
+    allocations_write_off(deployment.allocations.filter(name="one"), NODE_LOST, "lost", timezone.now())
     deployment_advance(deployment.pk)
     bids_in(deployment)
     assert [link["error"] for link in BidRequest.objects.latest("pk").links] == [""]
-    assert Allocation.objects.get(name="one").start_wanted
+    assert deployment.allocations.get(name="one", round=2).execution_id
 
 
 @pytest.mark.parametrize("asked", [{"rtt": 50}, {"bw": 1000}])
@@ -204,7 +204,7 @@ def test_a_commit_that_is_refused_here_is_tried_until_the_deadline_with_pauses(
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
     with monkeypatch.context() as patched:
-        patched.setattr("deployments.placement.services.negotiation.commit_placement", refuse)
+        patched.setattr("deployments.engine.bidding.commit_placement", refuse)
         deployment = submitted(here)
         for number in range(2):
             assert again(deployment).status == states.PREPARING

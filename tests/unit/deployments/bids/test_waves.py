@@ -20,12 +20,13 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.rules.sampling import Wave, begin
 from deployments.bids.services import rounds
 from deployments.bids.services import sampling as waves
-from deployments.models import Allocation, Bid, BidRequest
+from deployments.models import Bid, BidRequest
 from node.actors import actor
 from node.actors.rules.envelope import Envelope
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.services import host
+from tests.support.rows import instance_row
 from tests.support.services import wait_for
 from tests.unit.deployments import world
 from tests.unit.deployments.world import parse_or_refuse
@@ -180,9 +181,7 @@ def test_a_site_that_runs_a_predecessor_is_asked_directly_before_any_gossip(
     for peer in peers[: NUMBERS.bids_wanted]:
         bid(request_row, peer)
     old = world.submit(successor.orchestrator, successor.owner, world.ensemble({"one": world.allocation()}))
-    Allocation.objects.create(
-        id="old", deployment=old, owner=old.owner, node=Node.known.get(site=lender.did), spec={}
-    )
+    instance_row(old, Node.known.get(site=lender.did), "here.one")
     successor.predecessors = [old.pk]
     asked = []
 

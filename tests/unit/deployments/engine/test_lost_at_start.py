@@ -6,22 +6,26 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, BidRequest, Deployment, Share
-from deployments.remote.services.conversation import message_due
-from deployments.remote.services.leases import LATE, SILENT
+from deployments.models import Allocation, BidRequest, Deployment, Part
+from deployments.remote.rules.leases import LATE, SILENT
+from deployments.remote.services.wanted import message_due
 from deployments.rules import states
 from node.peers.rules.delivery import Unreachable
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
+    WHOLE,
     Provider,
     again,
+    asks,
     bids_in,
+    either_release,  # noqa: F401 - a fixture
+    handed_over,
     running,
+    silent_for,
     steps,
     submitted,
     take_work,
@@ -30,26 +34,16 @@ from tests.unit.node.doorway import House
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
 MOMENT = timedelta(seconds=1)
-# By then nothing runs any more that a site was told to stop and did not hear of.
-ENDS_S = NUMBERS.share_lost_s + NUMBERS.share_ask_timeout_s
 
 
-def silent(deployment: Deployment, since: timedelta) -> Share:
-    """Let the sites not be heard of for so long, and return the share of the first round."""
+def silent(deployment: Deployment, since: timedelta) -> Part:
+    """Let the sites not be heard of for so long, and return the part."""
     heard_at = timezone.now() - since
-    Share.objects.filter(deployment=deployment, epoch=1).update(heard_at=heard_at, next_at=heard_at)
+    Part.objects.update(heard_at=heard_at, next_at=heard_at)
     steps(deployment)
-    shares_watch(timezone.now())
-    deployment_advance(deployment.pk)
+    silent_for(since)
     steps(deployment)
-    return Share.objects.get(deployment=deployment, epoch=1)
-
-
-def waited_for(deployment: Deployment) -> None:
-    """Let the time be over for which an answer to the stop is waited for."""
-    late = timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s + 1)
-    Share.objects.filter(deployment=deployment).update(stop_asked_at=late)
-    deployment_advance(deployment.pk)
+    return Part.objects.get()
 
 
 @pytest.mark.parametrize(("last", "state"), [("commit", "allocating"), ("allocate", "allocated")])
@@ -60,16 +54,14 @@ def test_who_dies_between_commit_and_running_is_replaced_once_nothing_of_it_can_
     deployment = submitted(here)
     bids_in(deployment)
     steps(deployment)
-    assert Share.objects.get().state == state
+    assert Part.objects.get().state == state
     take_work(here)
     there.told = []
     assert silent(deployment, SILENT + MOMENT).state == state
-    assert silent(deployment, LATE + MOMENT).state == Share.State.REVERTING
-    assert BidRequest.objects.count() == 1
-    waited_for(deployment)
+    assert silent(deployment, LATE + MOMENT).state == Part.State.REVERTING
     assert again(deployment).status == states.PROVISIONING
-    row = Allocation.objects.get()
-    assert (row.node, row.start_wanted) == (here.node, True)
+    row = deployment.allocations.get()
+    assert (row.node, bool(row.execution_id)) == (here.node, True)
     assert "was lost" in BidRequest.objects.latest("pk").unanswered[there.other.did]
 
 
@@ -87,15 +79,14 @@ def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, t
     own = Allocation.objects.get(name="two")
     world.started(own)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
-    Allocation.objects.filter(pk=own.pk).update(restart_why="asked for by root")
+    Allocation.objects.filter(pk=own.pk).update(desired_attempt=2, desired_why="asked for by root")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    assert silent(deployment, LATE + MOMENT).state == Share.State.REVERTING
+    assert silent(deployment, LATE + MOMENT).state == Part.State.REVERTING
     there.other.failures, there.status = [], "Failed"
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     own.refresh_from_db()
     assert not own.restart_why
-    assert (own.status, own.stop_wanted, BidRequest.objects.count()) == ("running", True, 1)
+    assert (own.status, own.stopping, BidRequest.objects.count()) == ("running", True, 1)
     world.ended(own, "stopped", None)
     deployment_advance(deployment.pk)
     # It has ended what it had, so it may bid again.
@@ -103,42 +94,58 @@ def test_what_runs_here_already_is_stopped_first_and_started_anew(here: House, t
     there.status, there.states = "Provisioning", {"one": "running"}
     bids_in(deployment)
     steps(deployment)
-    own = Allocation.objects.get(name="two")
-    assert (own.attempt, own.start_wanted) == (2, True)
+    own = deployment.allocations.get(name="two")
+    assert (own.attempt, bool(own.execution_id)) == (2, True)
     world.started(own)
     assert deployment_advance(deployment.pk) == states.RUNNING
 
 
-def lease_asked(share: Share, since: timedelta = timedelta()) -> Any:
+def lifted(there: Provider, release: str) -> bool:
+    """Say whether the last message has left the site without a lease for anything."""
+    last = there.other.seen[-1].payload()
+    return (
+        last["LeaseSeconds"] == 0 if release == WHOLE else not any(one["Leased"] for one in last["Instances"])
+    )
+
+
+def lease_asked(part: Part, since: timedelta = timedelta()) -> Any:
     """Return what lease a question gives that is asked now."""
     now = timezone.now()
-    Share.objects.filter(pk=share.pk).update(heard_at=now - since, next_at=now - since)
-    found = message_due(Share.objects.select_related("deployment__orchestrator").get(pk=share.pk), now)
+    Part.objects.filter(pk=part.pk).update(heard_at=now - since, next_at=now - since)
+    found = message_due(Part.objects.select_related("deployment__orchestrator").get(pk=part.pk), now)
     assert found is not None
     return found.payload.get("LeaseSeconds")
 
 
-def test_until_all_of_it_runs_everything_has_a_lease(here: House, there: Provider) -> None:
+def test_until_all_of_it_runs_everything_has_a_lease(here: House, there: Provider, release: str) -> None:
     there.states = {"one": "pending"}
     deployment = submitted(here)
     bids_in(deployment)
     steps(deployment)
-    share = Share.objects.get()
+    part = Part.objects.get()
     assert again(deployment).status == states.PROVISIONING
-    assert lease_asked(share) == NUMBERS.job_lease_s
-    assert lease_asked(share, SILENT + MOMENT) is None
-    Deployment.objects.update(status=states.RUNNING)
-    assert lease_asked(share) == lease_asked(share, SILENT + MOMENT) == 0
+    assert lease_asked(part) == NUMBERS.job_lease_s
+    assert lease_asked(part, SILENT + MOMENT) is None
+    there.states = {"one": "running"}
+    asks(deployment)
+    assert lifted(there, release)
+    assert (
+        lease_asked(part)
+        == lease_asked(part, SILENT + MOMENT)
+        == (0 if release == WHOLE else NUMBERS.job_lease_s)
+    )
 
 
 def test_what_would_be_placed_anew_while_the_rest_runs_gets_no_lease_by_questions(
     here: House, there: Provider
 ) -> None:
     running(here, there, spec={"failure_recovery": "redeploy"})
-    assert lease_asked(Share.objects.get()) is None
+    assert lease_asked(Part.objects.get()) is None
 
 
-def test_it_is_running_only_while_whoever_runs_a_part_is_heard_of(here: House, there: Provider) -> None:
+def test_it_is_running_only_while_whoever_runs_a_part_is_heard_of(
+    here: House, there: Provider, release: str
+) -> None:
     """Who is cut off ends its part when the lease is over, and nobody would place that anew."""
     there.states = {"one": "pending"}
     deployment = submitted(here)
@@ -146,15 +153,13 @@ def test_it_is_running_only_while_whoever_runs_a_part_is_heard_of(here: House, t
     steps(deployment)
     Allocation.objects.update(status="running")
     cut = timezone.now() - timedelta(seconds=NUMBERS.job_lease_s / 2) - MOMENT
-    Share.objects.update(heard_at=cut)
+    Part.objects.update(heard_at=cut)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     there.states, there.told = {"one": "running"}, []
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     assert again(deployment).status == states.RUNNING
     # The second one lifts the lease.
-    assert there.told == ["state", "state"]
-    assert there.other.seen[-1].payload()["LeaseSeconds"] == 0
+    assert (len(there.told), there.told[0], lifted(there, release)) == (2, "state", True)
 
 
 def test_who_has_completed_its_part_is_not_waited_for(here: House, there: Provider) -> None:
@@ -163,7 +168,7 @@ def test_who_has_completed_its_part_is_not_waited_for(here: House, there: Provid
     bids_in(deployment)
     steps(deployment)
     Allocation.objects.update(status="completed")
-    Share.objects.update(heard_at=timezone.now() - SILENT)
+    Part.objects.update(heard_at=timezone.now() - SILENT)
     assert deployment_advance(deployment.pk) == states.COMPLETED
 
 
@@ -182,8 +187,8 @@ def test_who_is_lost_after_it_has_completed_its_part_takes_nothing_else_with_it(
     bids_in(deployment)
     steps(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
-    state = silent(deployment, LATE + MOMENT).state
-    assert state == (Share.State.ALLOCATED if completed else Share.State.REVERTING)
+    silent(deployment, LATE + MOMENT)
+    assert Allocation.objects.get(name="two", round=1).stopping is not completed
 
 
 def test_rounds_in_which_no_site_was_lost_do_not_count_as_such(here: House, there: Provider) -> None:
@@ -192,62 +197,70 @@ def test_rounds_in_which_no_site_was_lost_do_not_count_as_such(here: House, ther
     # As if it had waited in the queue before.
     Deployment.objects.update(attempt=NUMBERS.rounds_ended_there_max)
     BidRequest.objects.update(round=NUMBERS.rounds_ended_there_max)
-    Share.objects.update(epoch=NUMBERS.rounds_ended_there_max)
+    Part.objects.update(epoch=NUMBERS.rounds_ended_there_max)
+    Allocation.objects.update(round=NUMBERS.rounds_ended_there_max)
     there.status, there.states = "Failed", {"one": "terminated"}
     steps(deployment)
     assert again(deployment).status == states.PREPARING
 
 
-def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, there: Provider) -> None:
-    deployment = submitted(here)
+def with_another_site(here: House) -> tuple[Deployment, Part]:
+    """Return a deployment whose bids are decided, and the part of a second site, whose answers the test writes."""
+    allocations = {name: world.allocation("service") for name in ("one", "two")}
+    nodes = {"n": {"allocations": ["one"]}, "m": {"allocations": ["two"]}}
+    deployment = submitted(here, allocations=allocations, nodes=nodes)
     bids_in(deployment)
-    # Another site is being asked still.
-    until = timezone.now() + timedelta(hours=1)
-    slow = Share.objects.create(
-        deployment=deployment, site="did:key:zSlow", epoch=1, nodes={}, lease_until=until
-    )
+    return deployment, handed_over(deployment, "two")
+
+
+def test_who_has_committed_long_before_the_others_is_told_to_start(here: House, there: Provider) -> None:
+    deployment, slow = with_another_site(here)
     steps(deployment)
     assert there.told[-1] == "commit"
-    Share.objects.update(heard_at=timezone.now() - SILENT - MOMENT)
-    Share.objects.filter(pk=slow.pk).update(state=Share.State.COMMITTED)
+    Part.objects.update(heard_at=timezone.now() - SILENT - MOMENT)
+    Part.objects.filter(pk=slow.pk).update(state=Part.State.COMMITTED, observed_generation=1)
     deployment_advance(deployment.pk)
     steps(deployment)
     assert "allocate" in there.told
 
 
-def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there: Provider) -> None:
-    """Another site does not start what it has committed, and this one has started its part already."""
+def test_a_commit_is_sent_also_if_this_site_was_away_for_long(here: House, there: Provider) -> None:
     deployment = submitted(here)
     bids_in(deployment)
-    refuses = Share.objects.create(
-        deployment=deployment, site="did:key:zRefuses", epoch=1, nodes={}, state=Share.State.COMMITTED
-    )
+    silent_for(SILENT + MOMENT)
+    steps(deployment)
+    assert again(deployment).status == states.RUNNING
+
+
+def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there: Provider) -> None:
+    """Another site does not start what it has committed, and this one has started its part already."""
+    deployment, refuses = with_another_site(here)
+    other = Part.objects.filter(pk=refuses.pk)
+    other.update(state=Part.State.COMMITTED, observed_generation=1)
     steps(deployment)
     assert there.told[-1] == "allocate"
-    Share.objects.filter(pk=refuses.pk).update(state=Share.State.REFUSED, problem={"detail": "no room"})
+    other.update(state=Part.State.REFUSED, problem={"detail": "no room"})
+    Allocation.objects.filter(name="two").update(status="failed", reason="refused")
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     deployment_advance(deployment.pk)
     steps(deployment)
-    for number, seconds in enumerate((NUMBERS.share_stop_unreachable_s, ENDS_S), 1):
-        assert (again(deployment).status, BidRequest.objects.count()) == (states.PREPARING, 1), number
-        Share.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=seconds) - MOMENT)
-        deployment_advance(deployment.pk)
+    Part.objects.update(
+        stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s) - MOMENT
+    )
+    silent_for(SILENT - MOMENT)
+    deployment_advance(deployment.pk)
+    assert (again(deployment).status, BidRequest.objects.count()) == (states.PREPARING, 1)
+    silent_for(LATE + MOMENT)
     assert BidRequest.objects.count() == 2
 
 
 def test_who_has_only_committed_keeps_the_next_round_from_nothing(here: House, there: Provider) -> None:
-    deployment = submitted(here)
-    bids_in(deployment)
-    Share.objects.create(
-        deployment=deployment,
-        site="did:key:zRefuses",
-        epoch=1,
-        nodes={},
-        state=Share.State.REFUSED,
-        problem={"detail": "no room"},
-    )
+    deployment, refuses = with_another_site(here)
     there.last = "commit"
     steps(deployment)
     assert there.told[-1] == "commit"
+    Part.objects.filter(pk=refuses.pk).update(problem={"detail": "no room"}, refused_at=timezone.now())
+    Allocation.objects.filter(name="two").update(status="failed", reason="refused")
     deployment_advance(deployment.pk)
+    steps(deployment)
     assert BidRequest.objects.count() == 2

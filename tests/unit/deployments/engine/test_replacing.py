@@ -5,39 +5,43 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 
 import pytest
-from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_stop_ask
-from deployments.models import Allocation, BidRequest, Deployment, Share
-from deployments.placement.services.commit import deadline_of
-from deployments.remote.services.leases import LATE, lease_s
-from deployments.remote.services.provider_messages import job_reported
-from deployments.remote.services.reports import STOPPED_THERE
+from deployments.models import Allocation, BidRequest, Deployment, Part
+from deployments.remote.rules.leases import LATE, SILENT
+from deployments.remote.services.leases import lease_of
 from deployments.rules import states
+from deployments.rules.failures import STOPPED_THERE
 from node.models import Node, Onboarding
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     Provider,
     again,
+    asks,
     bids_in,
+    either_release,  # noqa: F401 - a fixture
+    handed_over,
+    reports,
     running,
+    silent_for,
     steps,
+    whole_only,
 )
 from tests.unit.node.doorway import House
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+MOMENT = timedelta(seconds=1)
 
 
 def back(deployment: Deployment, there: Provider) -> None:
     """Let the lost site be back and have ended what it had: it may bid again, and does."""
     there.status = "Failed"
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     BidRequest.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.replace_pause_s + 1))
     there.status = "Provisioning"
     deployment_advance(deployment.pk)
@@ -46,30 +50,45 @@ def back(deployment: Deployment, there: Provider) -> None:
 
 def lost(deployment: Deployment) -> None:
     """Let nothing be heard of its sites for so long that they count as lost."""
-    shares_watch(timezone.now() + timedelta(seconds=NUMBERS.share_lost_s + 1))
-    deployment_advance(deployment.pk)
+    silent_for(SILENT + MOMENT)
+
+
+def placed(deployment: Deployment) -> list[str]:
+    """Return the names of the instances that are not retired."""
+    return sorted(deployment.instances.exclude(desired="retire").values_list("name", flat=True))
+
+
+def commit_of(there: Provider) -> dict[str, int]:
+    """Return the allocations of the last commit, with their earlier attempts."""
+    if "Instances" in there.committed:
+        return {
+            one["Name"]: one["Attempts"] for one in there.committed["Instances"] if one["Desired"] == "hold"
+        }
+    return {
+        name: there.committed["Attempts"].get(name, 0)
+        for name in there.committed["Ensemble"]["V1"]["allocations"]
+    }
 
 
 def test_a_lost_site_is_said_once_and_what_wants_that_is_placed_anew(here: House, there: Provider) -> None:
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
-    assert shares_watch(timezone.now()) == []
-    late = timezone.now() + timedelta(seconds=NUMBERS.share_lost_s + 1)
-    assert shares_watch(late) == shares_watch(late) == [deployment.pk]
-    assert deployment.events.filter(kind="recovery", text__contains="silent for").count() == 1
+    assert silent_for(MOMENT) == []
     Allocation.objects.update(attempt=3)
-    deployment_advance(deployment.pk)
+    lost(deployment)
+    lost(deployment)
+    assert deployment.events.filter(kind="recovery", text__contains="silent for").count() == 1
     assert again(deployment).status == states.UPDATING
-    share = Share.objects.get(epoch=1)
-    assert share.state == Share.State.REVERTING
+    part = Part.objects.get(epoch=1)
+    assert part.state == Part.State.REVERTING
     request = BidRequest.objects.latest("pk")
     assert (request.round, request.asked) == (2, [])
-    assert not Allocation.objects.exists()
+    assert not placed(deployment)
     back(deployment, there)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
-    assert Allocation.objects.get().node.site == there.other.did
-    assert Share.objects.latest("pk").epoch == 3
-    assert there.committed["Attempts"] == {"one": 3}
+    row = deployment.allocations.get()
+    assert (row.node.site, row.round, row.replaces.round) == (there.other.did, 3, 1)
+    assert commit_of(there) == {"one": 3}
 
 
 @pytest.mark.parametrize("by", ["here", "there"])
@@ -83,8 +102,7 @@ def test_what_ran_on_a_site_that_was_ended_or_has_ended_this_one_is_not_waited_f
         ended_note(there.other.did)
     else:
         there.refuses["state"] = Refusal("peer_ended", "that site has ended it", status=403)
-        Share.objects.update(next_at=timezone.now())
-        steps(deployment)
+        asks(deployment)
     lost(deployment)
     row = Allocation.objects.get()
     assert (row.status, row.reason) == ("failed", "node_lost")
@@ -100,10 +118,13 @@ def test_what_is_placed_anew_has_its_own_deadline(here: House, there: Provider) 
     back(deployment, there)
     steps(deployment)
     assert datetime.fromisoformat(there.committed["Deadline"]) >= now + timedelta(hours=1)
-    assert deadline_of(again(deployment), now) == deployment.deadline_at
+    assert again(deployment).deadline_at == now - timedelta(hours=2)
 
 
-def test_what_shares_a_lost_site_with_what_is_placed_anew_goes_with_it(here: House, there: Provider) -> None:
+@whole_only
+def test_what_shares_a_lost_whole_part_with_what_is_placed_anew_goes_with_it(
+    here: House, there: Provider
+) -> None:
     allocations = {name: world.allocation("service") for name in ("one", "two")}
     nodes = {
         "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
@@ -113,10 +134,10 @@ def test_what_shares_a_lost_site_with_what_is_placed_anew_goes_with_it(here: Hou
     deployment = running(here, there, allocations=allocations, nodes=nodes)
     lost(deployment)
     assert again(deployment).status == states.UPDATING
-    assert not Allocation.objects.exists()
+    assert not placed(deployment)
     back(deployment, there)
     steps(deployment)
-    assert set(there.committed["Nodes"]) == {"n", "m"}
+    assert commit_of(there).keys() == {"one", "two"}
 
 
 def half_moved(here: House, there: Provider) -> Deployment:
@@ -134,14 +155,15 @@ def half_moved(here: House, there: Provider) -> Deployment:
     Node.objects.update(executors={"process": {"available": True, "detail": "", "hint": ""}})
     lost(deployment)
     bids_in(deployment)
-    row = Allocation.objects.get()
-    assert (row.name, row.node, row.start_wanted) == ("one", here.node, True)
+    row = deployment.instances.exclude(desired="retire").get()
+    assert (row.name, row.node, bool(row.execution_id)) == ("one", here.node, True)
     world.started(row)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.UPDATING
     return deployment
 
 
+@whole_only
 def test_what_is_pinned_to_a_lost_site_keeps_nobody_else_waiting(here: House, there: Provider) -> None:
     deployment = half_moved(here, there)
     there.states = {"two": "pending"}
@@ -152,11 +174,11 @@ def test_what_is_pinned_to_a_lost_site_keeps_nobody_else_waiting(here: House, th
     told = [envelope.payload()["LeaseSeconds"] for envelope in there.other.seen[-2:]]
     assert (there.told[-2:], told) == (["allocate", "state"], [NUMBERS.job_lease_s, 0])
     there.states = {"two": "running"}
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     assert again(deployment).status == states.RUNNING
 
 
+@whole_only
 @pytest.mark.parametrize("ended", [False, True])
 def test_what_asks_for_nothing_is_placed_anew_as_long_as_its_next_site_has_not_begun(
     here: House, there: Provider, ended: bool
@@ -166,33 +188,27 @@ def test_what_asks_for_nothing_is_placed_anew_as_long_as_its_next_site_has_not_b
     back(deployment, there)
     there.last = "commit"
     steps(deployment)
-    share = Share.objects.latest("pk")
-    assert (list(share.nodes), share.state) == (["m"], Share.State.ALLOCATING)
+    assert (list(commit_of(there)), Part.objects.get().state) == (["two"], Part.State.ALLOCATING)
     if ended:
         there.other.failures, there.last = [], ""
         there.status, there.states = "Failed", {"two": "terminated"}
-        steps(deployment)
+        asks(deployment)
     else:
-        Share.objects.filter(pk=share.pk).update(heard_at=timezone.now() - LATE)
-        shares_watch(timezone.now())
-        deployment_advance(deployment.pk)
+        silent_for(LATE + MOMENT)
     assert again(deployment).status == states.UPDATING
-    assert Allocation.objects.get().name == "one"
+    assert placed(deployment) == ["one"]
 
 
-def test_who_begins_what_is_placed_anew_has_a_lease_until_all_of_its_round_begin(
-    here: House, there: Provider
-) -> None:
+@whole_only
+def test_who_is_told_to_begin_has_a_lease_until_it_has_answered(here: House, there: Provider) -> None:
     deployment = half_moved(here, there)
-    there.states = {"two": "pending"}
+    there.states, there.last = {"two": "pending"}, "commit"
     back(deployment, there)
     steps(deployment)
-    begun = Share.objects.select_related("deployment").latest("pk")
-    assert (begun.deployment.status, lease_s(begun)) == (states.UPDATING, 0)
-    Share.objects.create(
-        deployment=deployment, site="did:key:zLate", epoch=begun.epoch, nodes={}, state=Share.State.ALLOCATING
-    )
-    assert lease_s(begun) == NUMBERS.job_lease_s
+    assert lease_of(Part.objects.get()).seconds == NUMBERS.job_lease_s
+    there.other.failures = []
+    asks(deployment)
+    assert (again(deployment).status, lease_of(Part.objects.get()).seconds) == (states.UPDATING, 0)
 
 
 def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
@@ -205,21 +221,12 @@ def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
     }
     there.states = {"one": "running", "two": "running"}
     deployment = running(here, there, allocations=allocations, nodes=nodes)
-    share = Share.objects.get()
-    Share.objects.create(
-        deployment=deployment,
-        site="did:key:zOther",
-        epoch=share.epoch,
-        nodes={"m": share.nodes.pop("m")},
-        state=Share.State.ALLOCATED,
-        lost_at=timezone.now(),
-    )
-    share.save()
-    Allocation.objects.filter(name="two").update(status=Allocation.Status.FAILED, reason=STOPPED_THERE)
+    handed_over(deployment, "two")
+    Allocation.objects.filter(name="two").update(status="failed", reason=STOPPED_THERE, leased=False)
     lost(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.UPDATING
-    assert Allocation.objects.get().name == "two"
+    assert placed(deployment) == ["two"]
 
 
 def test_what_a_site_has_ended_before_it_heard_that_all_of_it_runs_is_placed_anew(
@@ -227,18 +234,16 @@ def test_what_a_site_has_ended_before_it_heard_that_all_of_it_runs_is_placed_ane
 ) -> None:
     deployment = running(here, there)
     there.status, there.states, there.lapsed = "Failed", {"one": "terminated"}, True
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     assert again(deployment).status == states.UPDATING
     there.states, there.lapsed = {"one": "running"}, False
     back(deployment, there)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
-    assert Share.objects.latest("pk").epoch > 1
+    assert deployment.allocations.get().round > 1
     # Its owner's word is another matter.
     there.status, there.states = "Failed", {"one": "terminated"}
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
@@ -251,24 +256,23 @@ def test_who_dies_between_commit_and_start_is_lost_once_nothing_of_it_can_run(
     back(deployment, there)
     there.last = "commit"
     steps(deployment)
-    share = Share.objects.latest("pk")
-    assert (share.state, again(deployment).status) == (Share.State.ALLOCATING, states.UPDATING)
+    part = Part.objects.latest("pk")
+    assert (part.state, again(deployment).status) == (Part.State.ALLOCATING, states.UPDATING)
 
     def silent(seconds: float) -> str:
         """Return what has become of it when it was not heard of for so long."""
         heard_at = timezone.now() - timedelta(seconds=seconds)
-        Share.objects.filter(pk=share.pk).update(heard_at=heard_at, next_at=heard_at)
+        Part.objects.filter(pk=part.pk).update(heard_at=heard_at, next_at=heard_at)
         there.other.failures, there.told = [], []
-        shares_watch(timezone.now())
         deployment_advance(deployment.pk)
         steps(deployment)
-        return Share.objects.get(pk=share.pk).state
+        return Part.objects.get(pk=part.pk).state
 
-    assert (silent(NUMBERS.share_lost_s + 1), there.told) == (Share.State.ALLOCATING, [])
+    assert (silent(NUMBERS.share_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
     late_s = 2 * NUMBERS.share_lost_s + NUMBERS.share_ask_timeout_s + 1
     there.status = "Failed"
-    assert (silent(late_s), there.told) == (Share.State.ENDED, ["revert"])
-    assert not Allocation.objects.exists()
+    assert (silent(late_s), there.told) == (Part.State.ENDED, ["revert"])
+    assert not placed(deployment)
 
 
 def test_who_ends_at_once_what_is_placed_anew_is_not_asked_without_a_pause(
@@ -282,23 +286,24 @@ def test_who_ends_at_once_what_is_placed_anew_is_not_asked_without_a_pause(
     assert again(deployment).status == states.UPDATING
     rounds = BidRequest.objects.count()
     there.states = {"one": "terminated"}
-    job_reported(there.other.did, there.report(deployment.pk, 3, Status="Failed"), timezone.now())
+    reports(there, deployment, there.report(deployment.pk, Status="Failed"))
     deployment_advance(deployment.pk)
-    assert not Allocation.objects.exists()
+    assert not placed(deployment)
     assert BidRequest.objects.count() == rounds
 
 
 def test_a_lost_site_that_is_heard_of_again_is_lost_no_more(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    shares_watch(timezone.now() + timedelta(seconds=NUMBERS.share_lost_s + 1))
-    assert Share.objects.get().lost_at is not None
+    lost(deployment)
+    assert Part.objects.get().lost_at is not None
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.RUNNING
-    job_reported(there.other.did, there.report(deployment.pk, 1), timezone.now())
-    assert Share.objects.get().lost_at is None
+    reports(there, deployment)
+    assert Part.objects.get().lost_at is None
     assert deployment.events.filter(text__contains="reports again").exists()
 
 
+@whole_only
 def test_what_a_provider_ends_unasked_is_placed_anew_once_all_of_it_has_ended_there(
     here: House, there: Provider
 ) -> None:
@@ -308,7 +313,7 @@ def test_what_a_provider_ends_unasked_is_placed_anew_once_all_of_it_has_ended_th
     for status, then in (("ShuttingDown", states.RUNNING), ("Failed", states.UPDATING)):
         there.status = status
         report = there.report(deployment.pk, 1, Reason="its machine two is lost")
-        job_reported(there.other.did, report, timezone.now())
+        reports(there, deployment, report)
         deployment_advance(deployment.pk)
         assert again(deployment).status == then
     assert deployment.events.filter(text__contains="its machine two is lost").exists()
@@ -318,21 +323,20 @@ def test_what_has_ended_unasked_is_placed_anew_whoever_speaks_first(here: House,
     """The site's end may be heard first as an answer: no report follows then."""
     deployment = running(here, there, spec={"failure_recovery": "redeploy"})
     there.status, there.states = "Failed", {"one": "terminated"}
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     assert again(deployment).status == states.UPDATING
 
 
 def test_that_a_provider_has_lost_a_machine_is_said_and_that_it_is_back(here: House, there: Provider) -> None:
     deployment = running(here, there)
 
-    def reports(lost: bool) -> str:
+    def standing(lost: bool) -> str:
         report = there.report(deployment.pk, 1)
         report["Allocations"][0]["node_lost"] = lost
-        job_reported(there.other.did, report, timezone.now())
+        reports(there, deployment, report)
         return Allocation.objects.select_related("node").get().standing
 
-    assert [reports(True), reports(True), reports(False)] == ["node lost", "node lost", "running"]
+    assert [standing(True), standing(True), standing(False)] == ["node lost", "node lost", "running"]
     assert again(deployment).status == states.RUNNING
     told = list(deployment.events.filter(kind="notice").values_list("text", flat=True))
     assert [("is lost" in text, "is back" in text) for text in told] == [(True, False), (False, True)]
@@ -350,7 +354,7 @@ def test_what_has_completed_stays_unless_something_beside_it_is_placed_anew(
     deployment = running(here, there, allocations=allocations, nodes=nodes)
     lost(deployment)
     assert again(deployment).status == states.UPDATING
-    assert Allocation.objects.get().name == "two"
+    assert placed(deployment) == ["two"]
 
 
 def test_what_was_stopped_by_hand_there_is_not_placed_anew(here: House, there: Provider) -> None:
@@ -358,7 +362,7 @@ def test_what_was_stopped_by_hand_there_is_not_placed_anew(here: House, there: P
     there.odd["shutdown"] = {"OK": True}
     allocation_stop_ask(Allocation.objects.get(), actor=here.root.did, name="root")
     there.states, there.status = {"one": "terminated"}, "Completed"
-    job_reported(there.other.did, there.report(deployment.pk, 1), timezone.now())
+    reports(there, deployment)
     lost(deployment)
     assert again(deployment).status == states.COMPLETED
     assert Allocation.objects.get().status == "terminated"

@@ -7,13 +7,13 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from deployments.nodes.services.redeploy import shares_watch
+from django.db.models import F
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.engine import observe
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, BidRequest, Deployment, Share
-from deployments.nodes.services import redeploy
+from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.services import deadlines
 from node.machine.services.hardware import WORKER_STARTED, node_event
@@ -23,8 +23,11 @@ from tests.unit.deployments import world
 from tests.unit.deployments.played_site import (
     Provider,
     again,
+    asks,
     bids_in,
+    either_release,  # noqa: F401 - a fixture
     running,
+    silent_for,
     steps,
     submitted,
     take_work,
@@ -36,7 +39,7 @@ LIMIT_S = 60.0
 
 
 def limits(monkeypatch: pytest.MonkeyPatch, **changes: Any) -> None:
-    for module in (deadlines, redeploy):
+    for module in (deadlines, observe):
         monkeypatch.setattr(module, "NUMBERS", replace(NUMBERS, **changes))
 
 
@@ -57,19 +60,24 @@ def test_what_is_still_committing_is_taken_back_and_placed_anew(here: House, the
     assert deployment_advance(deployment.pk) == states.COMMITTING
     restarted(here, deployment, NUMBERS.restore_committing_s / 2)
     assert deployment_advance(deployment.pk) == states.COMMITTING
-    assert Share.objects.get().state == Share.State.ALLOCATING
+    assert Part.objects.get().state == Part.State.ALLOCATING
     restarted(here, deployment, NUMBERS.restore_committing_s + 1)
-    assert deployment_advance(deployment.pk) == states.COMMITTING
-    assert Share.objects.get().state == Share.State.REVERTING
+    assert deployment_advance(deployment.pk) == states.PREPARING
+    assert (Part.objects.get().state, BidRequest.objects.count()) == (Part.State.REVERTING, 1)
     there.other.failures, there.last, there.status = [], "", "Failed"
-    steps(deployment)
+    asks(deployment)
     assert BidRequest.objects.latest("pk").asked == [there.other.did]
     there.status = "Provisioning"
     bids_in(deployment)
     steps(deployment)
     assert again(deployment).status == states.RUNNING
     assert deployment.deadline_at == deadline_at
-    assert deployment.events.filter(text__contains="still Committing 1 min after a restart").count() == 1
+    assert (
+        deployment.events.filter(
+            kind="status", text__contains="still Committing 1 min after a restart"
+        ).count()
+        == 1
+    )
 
 
 def test_what_all_sites_have_agreed_to_at_last_goes_on(here: House, there: Provider) -> None:
@@ -77,7 +85,7 @@ def test_what_all_sites_have_agreed_to_at_last_goes_on(here: House, there: Provi
     deployment = submitted(here)
     bids_in(deployment)
     steps(deployment)
-    Share.objects.update(state=Share.State.ALLOCATED)
+    Part.objects.update(state=Part.State.ALLOCATED, observed_generation=F("generation"))
     restarted(here, deployment, NUMBERS.restore_committing_s + 1)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
 
@@ -94,15 +102,15 @@ def test_what_is_still_provisioning_begins_anew_where_that_is_wanted(
     one = Allocation.objects.get(name="one")
     world.started(one)
     restarted(here, deployment, LIMIT_S + 1)
-    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert deployment_advance(deployment.pk) == (states.PREPARING if limit_s else states.PROVISIONING)
     one.refresh_from_db()
-    assert one.stop_wanted is bool(limit_s)
+    assert one.stopping is bool(limit_s)
     if limit_s:
         for row in Allocation.objects.exclude(status="terminated"):
             world.ended(row, "stopped", None)
         assert deployment_advance(deployment.pk) == states.PROVISIONING
         assert again(deployment).attempt == 2
-        assert set(Allocation.objects.values_list("status", "stop_wanted")) == {("pending", False)}
+        assert set(deployment.allocations.values_list("status", "desired")) == {("pending", "run")}
 
 
 def test_what_has_failed_by_itself_is_not_tried_again(here: House, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -123,16 +131,13 @@ def test_what_runs_elsewhere_and_is_not_heard_of_has_failed_where_that_is_wanted
     deployment = running(here, there)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     restarted(here, deployment, LIMIT_S + 1)
-    Share.objects.update(heard_at=timezone.now() - timedelta(seconds=LIMIT_S))  # since it has started
-    shares_watch(timezone.now())
+    silent_for(timedelta(seconds=LIMIT_S))  # it was heard of since the start
     assert deployment_advance(deployment.pk) == states.RUNNING
-    Share.objects.update(heard_at=timezone.now() - timedelta(seconds=2 * LIMIT_S))  # not since then
-    assert shares_watch(timezone.now()) == [deployment.pk]
+    assert silent_for(timedelta(seconds=2 * LIMIT_S)) == [deployment.pk]
     assert deployment_advance(deployment.pk) == (states.FAILED if limit_s else states.RUNNING)
     # It may run there still, and is stopped as soon as that can be said.
     there.other.failures, there.told = [], []
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     assert there.told == (["revert"] if limit_s else ["state"])
 
 
@@ -149,8 +154,7 @@ def test_what_is_given_up_while_the_rest_runs_is_said_once(here: House, there: P
     world.started(Allocation.objects.get(name="two"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     gone = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
-    Share.objects.update(heard_at=gone, lost_at=gone)
-    shares_watch(timezone.now())
-    shares_watch(timezone.now())
+    Part.objects.update(heard_at=gone, lost_at=gone)
+    deployment_advance(deployment.pk)
     assert deployment_advance(deployment.pk) == states.RUNNING
     assert deployment.events.filter(text__contains="has been silent since").count() == 1

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,10 +10,8 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.parts import part_of
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, AllocationSample, Deployment
-from deployments.remote.services import jobs
 from deployments.remote.services.grants import ensemble_grant
 from deployments.remote.services.received_requests import request_answer
 from deployments.rules import states
@@ -23,6 +20,7 @@ from node.actors.rules.handle import Handle
 from node.models import Node, Onboarding
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House, Sender, content, house
 
@@ -48,23 +46,14 @@ def orchestrator(here: House) -> Sender:
     """A site whose ensemble runs here: one allocation, started."""
     sender = Sender()
     owner = Identity.objects.create(did=sender.did, kind=Identity.Kind.PEER, name="orchestrator")
-    ensemble, _ = parse_or_refuse(
-        world.ensemble(
-            {"one": world.allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
-        )
+    tree = world.ensemble(
+        {"one": world.allocation("service", healthcheck={"type": "command", "exec": ["true"]})}
     )
+    ensemble, _ = parse_or_refuse(tree)
     request_answer(owner, Requested.of(ensemble).document(ID, 1), timezone.now())
-    asked = jobs.Commitment(
-        ensemble_id=ID,
-        epoch=1,
-        nonce=1,
-        ensemble=part_of(ensemble, list(ensemble.nodes)).document(),
-        peers={"here": here.node.peer_id},
-        deadline_at=timezone.now() + timedelta(minutes=5),
-    )
-    jobs.job_commit(owner, asked, timezone.now())
+    commit(owner, here.node, tree)
     ensemble_grant(sender.did, ID)
-    jobs.job_allocate(owner, ID, 1, {}, 0.0, timezone.now())
+    allocate(owner)
     deployment_advance(ID)
     world.started(Allocation.objects.get())
     Allocation.objects.update(health="healthy")
@@ -114,27 +103,27 @@ def test_its_check_is_the_ensembles(here: House, orchestrator: Sender) -> None:
 def test_it_is_started_restarted_and_stopped(here: House, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/allocation/start") == {"OK": True}
     row = Allocation.objects.get()
-    assert (row.status, row.stop_wanted) == ("running", False)
+    assert (row.status, row.stopping) == ("running", False)
     assert said(orchestrator, "/dms/allocation/restart") == {"OK": True}
     row.refresh_from_db()
-    assert row.stop_wanted
+    assert row.stopping
     assert row.restart_why.startswith("asked for by")
-    Allocation.objects.update(stop_wanted=False, restart_why="")
+    Allocation.objects.update(desired_attempt=0)
     assert said(orchestrator, "/dms/allocation/shutdown") == {"OK": True}
     row.refresh_from_db()
-    assert (row.stop_wanted, row.restart_why) == (True, "")
+    assert (row.stopping, row.restart_why) == (True, "")
 
 
 def test_an_older_round_changes_nothing(here: House, orchestrator: Sender) -> None:
     assert said(orchestrator, "/dms/allocation/restart", Epoch=0)["type"].endswith("stale_epoch")
-    assert not Allocation.objects.get().stop_wanted
+    assert not Allocation.objects.get().stopping
 
 
 def test_nobody_else_reaches_it(here: House, orchestrator: Sender) -> None:
     stranger = said(Sender(), "/dms/allocation/restart")
     assert stranger["type"].endswith("not_authorized")
     assert stranger["capability"] == f"/dms/ensemble/{ID}/allocation/restart"
-    assert not Allocation.objects.get().stop_wanted
+    assert not Allocation.objects.get().stopping
 
 
 def test_what_it_does_not_know_is_said_with_what_it_does(here: House, orchestrator: Sender) -> None:
@@ -165,7 +154,7 @@ def test_a_root_speaks_to_what_the_site_runs_itself(here: House, own: Deployment
     assert sample["ram_used_bytes"] == 7
     assert said(root, "/dms/allocation/logs")["Cursor"]
     assert said(root, "/dms/allocation/restart")["OK"]
-    assert Allocation.objects.get().stop_wanted
+    assert Allocation.objects.get().stopping
     assert said(root, "/dms/allocation/shutdown")["OK"]
     world.ended(Allocation.objects.get(), "stopped")
     assert said(root, "/dms/allocation/start") == {"OK": True}

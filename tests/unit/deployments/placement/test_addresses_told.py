@@ -9,14 +9,13 @@ from django.utils import timezone
 
 from deployments.bids.rules.request import Requested
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.parts import part_of
 from deployments.models import Allocation
 from deployments.nodes.services.loss import node_beat
-from deployments.remote.services import jobs
 from deployments.remote.services.received_requests import request_answer
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import commit
 from tests.unit.deployments.world import parse_or_refuse
 
 pytestmark = pytest.mark.django_db
@@ -87,13 +86,7 @@ def test_a_commit_tells_of_each_port_at_which_machine_it_is(machines: list[Node]
     other, now = world.make_owner("orchestrator"), timezone.now()
     ensemble, _ = parse_or_refuse(tree(*machines[1:]))
     request_answer(other, Requested.of(ensemble).document("ab" * 32, 1), now)
-    asked = jobs.Commitment(
-        ensemble_id="ab" * 32,
-        epoch=1,
-        nonce=1,
-        ensemble=part_of(ensemble, list(ensemble.nodes)).document(),
-        peers={name: spec.peer for name, spec in ensemble.nodes.items()},
-    )
-    answer = jobs.job_commit(other, asked, now)
-    hosts = {name: [port["host"] for port in ports] for name, ports in answer["ports"].items()}
+    peers = {name: spec.peer for name, spec in ensemble.nodes.items()}
+    answer = commit(other, machines[0], tree(*machines[1:]), nodes=peers)
+    hosts = {name: [port.host for port in ports] for name, ports in answer.ports.items()}
     assert hosts == {"web0": ["10.0.0.1"], "web1": ["10.0.0.2"]}

@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import time
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any
 
 import pytest
-from deployments.remote.services.ended_jobs import jobs_due, jobs_let_go, stop_grace_s
 from django.utils import timezone
 
 from capabilities.key.rules.did import did_of
@@ -21,17 +20,19 @@ from capabilities.rules.times import NS
 from deployments.bids.rules.request import Requested
 from deployments.bids.rules.signed import answer_read
 from deployments.engine.advance import deployment_advance
+from deployments.engine.due import jobs_left_alone
 from deployments.ensemble import parse_document
 from deployments.ensemble.parts import part_of
 from deployments.entry.behaviors import sites as behaviors_remote
 from deployments.files.behaviors import allocation_results
 from deployments.files.messages import ResultsRequest
 from deployments.models import Allocation, Bid, BidRequest, Deployment, Job
-from deployments.remote.messages import BidRequestMessage
+from deployments.remote.messages import BidRequestMessage, Wanted
 from deployments.remote.services import jobs, received_requests
+from deployments.remote.services.jobs import jobs_due, stop_grace_s
 from deployments.remote.services.received_requests import request_answer
 from deployments.remote.services.reports import (
-    digest_of,
+    Report,
     report_answered,
     report_due,
     report_heard,
@@ -45,11 +46,12 @@ from node.models import Node, PortReservation, Reservation
 from node.outside import OUTSIDE
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import ID, allocate, commit
 from tests.unit.deployments.world import parse_or_refuse
 from workers.allocation.request import request_of
 
 pytestmark = pytest.mark.django_db
-ID = "ab" * 32
+WANTED = Wanted(wanted=True)
 
 
 @pytest.fixture(autouse=True)
@@ -78,16 +80,14 @@ def asked_for(tree: dict[str, Any], nonce: int = 1) -> dict[str, Any]:
     return Requested.of(ensemble).document(ID, nonce)
 
 
-def commitment(node: Node, tree: dict[str, Any], epoch: int = 1, nonce: int | None = None) -> jobs.Commitment:
-    ensemble, _ = parse_or_refuse(tree)
-    return jobs.Commitment(
-        ensemble_id=ID,
-        epoch=epoch,
-        nonce=epoch if nonce is None else nonce,
-        ensemble=part_of(ensemble, list(ensemble.nodes)).document(),
-        peers={"here": node.peer_id},
-        deadline_at=timezone.now() + timedelta(minutes=5),
-    )
+def due(now: datetime | None = None) -> Report:
+    return report_due(ID, now or timezone.now()) or pytest.fail("a report is due")
+
+
+def left_alone_for(seconds: float) -> int:
+    """Let the orchestrator have been silent for so long, and sweep. Return the number of jobs that the sweep found."""
+    Job.objects.update(confirmed_at=timezone.now() - timedelta(seconds=seconds))
+    return len([deployment_advance(key) for key in jobs_left_alone(timezone.now())])
 
 
 def bid(node: Node, other: Identity, tree: dict[str, Any], nonce: int = 1) -> None:
@@ -116,7 +116,7 @@ def test_a_request_is_answered_with_a_signed_bid_once(node: Node, other: Identit
 
 def test_a_job_keeps_images_for_its_person_and_counts_for_its_site(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, replace(commitment(node, tree()), person="a" * 16), timezone.now())
+    commit(other, node, tree(), person="a" * 16)
     assert {request_of(row).owner_did for row in Allocation.objects.all()} == {f"{other.did}#{'a' * 16}"}
     assert {row.owner for row in Reservation.objects.all()} == {other}
 
@@ -176,7 +176,7 @@ def test_a_refusal_is_signed_and_says_every_reason(node: Node, other: Identity) 
     assert {one["check"] for one in answer.reasons} == {"location", "cpu"}
     assert Bid.objects.get().verdict == Bid.Verdict.REFUSED
     with pytest.raises(Refusal, match="has not bid|no bid"):
-        jobs.job_commit(other, commitment(node, big), timezone.now())
+        commit(other, node, big)
 
 
 @pytest.mark.parametrize(
@@ -197,8 +197,8 @@ def test_a_plan_leaves_nothing_behind(node: Node, other: Identity) -> None:
 
 def test_what_was_bid_is_committed_once_and_started_when_allocated(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    answer = jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    assert jobs.job_commit(other, commitment(node, tree()), timezone.now()) == answer
+    answer = commit(other, node, tree())
+    assert commit(other, node, tree()) == answer
     assert Bid.objects.get().verdict == Bid.Verdict.WON
     job = Deployment.objects.get()
     assert (job.status, job.site, job.owner) == (states.COMMITTING, other.did, other)
@@ -207,10 +207,10 @@ def test_what_was_bid_is_committed_once_and_started_when_allocated(node: Node, o
     job.refresh_from_db()
     assert job.status == states.COMMITTING
     for _ in range(2):
-        jobs.job_allocate(other, ID, 1, {"DMS_X_HOST": "h"}, 0.0, timezone.now())
+        allocate(other, environment={"DMS_X_HOST": "h"})
     deployment_advance(job.pk)
     assert Deployment.objects.get().status == states.PROVISIONING
-    assert Allocation.objects.filter(start_wanted=True).count() == 2
+    assert Allocation.objects.exclude(execution_id="").count() == 2
     assert Allocation.objects.get(name="one").spec["execution"]["params"]["environment"] == ["DMS_X_HOST=h"]
     for row in Allocation.objects.all():
         world.started(row)
@@ -220,8 +220,8 @@ def test_what_was_bid_is_committed_once_and_started_when_allocated(node: Node, o
 
 def test_an_orchestrator_that_asks_too_early_for_results_is_told_to_wait(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now())
+    commit(other, node, tree())
+    allocate(other)
     deployment_advance(ID)
     call = Call(other, node, timezone.now(), source="peer", path=path_at(ID, "results"))
     asked = ResultsRequest.model_validate({"Epoch": 1, "AllocName": "here.two", "Bytes": 0})
@@ -235,70 +235,70 @@ def test_only_what_was_bid_is_committed(node: Node, other: Identity) -> None:
     more = tree()
     more["allocations"]["one"]["resources"]["ram"]["size"] = "300MiB"
     with pytest.raises(Refusal) as refused:
-        jobs.job_commit(other, commitment(node, more), timezone.now())
+        commit(other, node, more)
     assert refused.value.code == "not_as_bid"
     assert {reason.path for reason in refused.value.reasons} == {"nodes.here.Resources", "nodes.here.Parts"}
     late = timezone.now() + timedelta(seconds=NUMBERS.bid_lifetime_s + 1)
     with pytest.raises(Refusal, match="valid until"):
-        jobs.job_commit(other, commitment(node, tree()), late)
+        commit(other, node, tree(), now=late)
     with pytest.raises(Refusal, match="no bid"):
-        jobs.job_commit(other, commitment(node, tree(), nonce=9), timezone.now())
+        commit(other, node, tree(), nonce=9)
     assert not Reservation.objects.exists() and not Deployment.objects.exists()
 
 
 def test_nobody_touches_the_ensemble_of_another(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     thief = world.make_owner("thief")
     bid(node, thief, tree())
     with pytest.raises(Refusal) as taken:
-        jobs.job_commit(thief, commitment(node, tree()), timezone.now())
+        commit(thief, node, tree())
     assert taken.value.code == "id_taken"
     with pytest.raises(Refusal) as hidden:
-        jobs.job_allocate(thief, ID, 1, {}, 0.0, timezone.now())
+        allocate(thief)
     assert hidden.value.code == "not_found"
 
 
 def test_what_is_not_allocated_in_time_is_freed(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
     with pytest.raises(Refusal) as gone:
-        jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now())
+        allocate(other)
     assert gone.value.code == "commit_expired"
     deployment_advance(ID)
     job = Deployment.objects.get()
     assert (job.status, "expired" in job.reason) == (states.FAILED, True)
     assert not Reservation.objects.exists() and not PortReservation.objects.exists()
     with pytest.raises(Refusal, match="the commit for ensemble .* has expired"):
-        jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now())
+        allocate(other)
 
 
 def test_a_later_round_takes_the_place_of_an_earlier_one(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now())
+    commit(other, node, tree())
+    allocate(other)
     deployment_advance(ID)
     started = Allocation.objects.get(name="one")
     world.started(started)
     bid(node, other, tree(), nonce=2)
     with pytest.raises(Refusal) as busy:
-        jobs.job_commit(other, commitment(node, tree(), epoch=2), timezone.now())
+        commit(other, node, tree(), epoch=2)
     assert busy.value.code == "previous_epoch_ending"
 
 
 def test_an_ended_round_makes_room_and_its_messages_change_nothing(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    Deployment.objects.update(stop_wanted=True)
+    commit(other, node, tree())
+    Deployment.objects.update(desired="stop")
     deployment_advance(ID)
     assert Deployment.objects.get().status == states.COMPLETED
     bid(node, other, tree(), nonce=2)
-    jobs.job_commit(other, commitment(node, tree(), epoch=2), timezone.now())
+    commit(other, node, tree(), epoch=2)
     assert Job.objects.get().epoch == 2
     for late in (
-        lambda: jobs.job_allocate(other, ID, 1, {}, 0.0, timezone.now()),
-        lambda: jobs.job_commit(other, commitment(node, tree(), epoch=1), timezone.now()),
+        lambda: allocate(other),
+        lambda: commit(other, node, tree(), epoch=1),
         lambda: jobs.job_of(other, ID, 1),
     ):
         with pytest.raises(Refusal) as stale:
@@ -308,66 +308,61 @@ def test_an_ended_round_makes_room_and_its_messages_change_nothing(node: Node, o
 
 def test_what_ran_elsewhere_before_is_counted_on(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, replace(commitment(node, tree()), attempts={"one": 4}), timezone.now())
+    commit(other, node, tree(), attempts={"one": 4})
     assert dict(Allocation.objects.values_list("name", "attempt")) == {"one": 4, "two": 0}
 
 
 def test_a_report_says_that_a_machine_is_lost(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
-    _, known, digest = report_due(ID, now) or pytest.fail("it is due")
-    assert {row["node_lost"] for row in known["Allocations"]} == {False}
+    known = due(now)
+    assert {one.node_lost for one in known.state.instances()} == {False}
     Node.objects.update(lost_at=now)
-    _, report, changed = report_due(ID, now) or pytest.fail("it is due")
-    assert {row["node_lost"] for row in report["Allocations"]} == {True}
-    assert changed != digest
+    assert {one.node_lost for one in due(now).state.instances()} == {True}
+    assert due(now).digest != known.digest
 
 
 def test_a_report_says_that_it_ends_from_when_that_is_wanted(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    for wanted, status, said in (
-        (False, states.RUNNING, states.RUNNING),
-        (True, states.RUNNING, states.SHUTTING_DOWN),
-        (True, states.FAILED, states.FAILED),
+    commit(other, node, tree())
+    for desired, status, reported in (
+        ("run", states.RUNNING, states.RUNNING),
+        ("stop", states.RUNNING, states.SHUTTING_DOWN),
+        ("stop", states.FAILED, states.FAILED),
     ):
-        Deployment.objects.update(stop_wanted=wanted, status=status)
-        _, report, _ = report_due(ID, timezone.now()) or pytest.fail("it is due")
-        assert report["Status"] == said
+        Deployment.objects.update(desired=desired, status=status)
+        assert due().state.status == reported
 
 
 def test_a_later_report_counts_as_later_by_a_clock_that_was_set_back(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     ahead = (time.time_ns() + 3600 * NS) // 1000
     Job.objects.update(sequence=ahead)
     told = []
     for _ in range(2):
-        job, report, digest = report_due(ID, timezone.now()) or pytest.fail("it is due")
-        told.append(report["Sequence"])
-        report_heard(job, report, digest, timezone.now(), timezone.now() - timedelta(seconds=60))
+        report = due()
+        told.append(report.state.sequence)
+        report_heard(report, WANTED, timezone.now(), timezone.now() - timedelta(seconds=60))
     assert told == [ahead + 1, ahead + 2]
 
 
 def test_a_report_is_due_until_it_was_heard(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
-    due = report_due(ID, now)
-    assert due is not None
-    job, report, digest = due
-    assert {row["name"]: row["status"] for row in report["Allocations"]} == {
+    report = due(now)
+    assert {one.name: one.observed.status for one in report.state.instances()} == {
         "one": "pending",
         "two": "pending",
     }
-    report_heard(job, report, digest, now, now)
+    report_heard(report, WANTED, now, now)
     assert report_due(ID, now) is None
     assert report_due(ID, now + timedelta(seconds=NUMBERS.job_report_s + 1)) is not None
     Deployment.objects.update(status=states.RUNNING)
-    job, report, changed = report_due(ID, now) or pytest.fail("a change is due at once")
-    assert changed != digest == digest_of(report | {"Status": states.COMMITTING})
-    report_lost(job, "away", now)
+    assert due(now).digest != report.digest
+    report_lost(Job.objects.get(), "away", now)
     report_lost(Job.objects.get(), "away", now)
     row = Job.objects.get()
     assert (row.tries, row.trouble) == (2, "away")
@@ -376,17 +371,16 @@ def test_a_report_is_due_until_it_was_heard(node: Node, other: Identity) -> None
 
 def test_who_has_asked_how_a_job_is_need_not_be_told(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
     answer = report_answered(ID, now)
-    assert answer["Status"] == states.COMMITTING
+    assert answer.status == states.COMMITTING
     assert report_due(ID, now) is None
     Deployment.objects.update(status=states.PROVISIONING)
     Allocation.objects.update(attempt=1, execution_id="x-1")
     assert report_due(ID, now) is None, "that a start has begun is told with what comes next"
     Allocation.objects.update(progress="pulling the image")
-    _, report, _ = report_due(ID, now) or pytest.fail("a change is due at once")
-    assert report["Sequence"] > answer["Sequence"]
+    assert due(now).state.sequence > answer.sequence
     report_answered(ID, now + timedelta(seconds=4))
     late = now + timedelta(seconds=NUMBERS.job_report_s + 1)
     assert report_due(ID, late) is not None, "a question puts off no report: the job's lease may need it"
@@ -396,9 +390,9 @@ def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_ove
     node: Node, other: Identity
 ) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
-    jobs.job_allocate(other, ID, 1, {}, NUMBERS.job_lease_s, now)
+    allocate(other, lease_s=NUMBERS.job_lease_s, now=now)
     for _ in range(9):
         report_lost(Job.objects.get(), "away", now)
     assert Job.objects.get().next_at == now + timedelta(seconds=NUMBERS.job_lease_retry_s)
@@ -409,20 +403,21 @@ def test_under_a_lease_an_orchestrator_that_comes_back_is_found_before_it_is_ove
 
 def test_a_lease_that_is_over_leaves_less_time_to_stop(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
-    jobs.job_allocate(other, ID, 1, {}, NUMBERS.job_lease_s, now)
-    assert stop_grace_s(ID, now, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
+    allocate(other, lease_s=NUMBERS.job_lease_s, now=now)
+    row = Allocation.objects.get(name="one")
+    assert stop_grace_s(row, now, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
     over = now + timedelta(seconds=NUMBERS.job_lease_s + 1)
-    assert stop_grace_s(ID, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.lapse_stop_grace_s
+    assert stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.lapse_stop_grace_s
     # What waits for its turn meanwhile has ended by the same time.
     assert (
-        stop_grace_s(ID, over + timedelta(seconds=NUMBERS.sites_sweep_s), NUMBERS.allocation_stop_grace_s)
+        stop_grace_s(row, over + timedelta(seconds=NUMBERS.sites_sweep_s), NUMBERS.allocation_stop_grace_s)
         == NUMBERS.lapse_stop_grace_s - 1
     )
-    assert stop_grace_s(ID, over + timedelta(seconds=30), NUMBERS.allocation_stop_grace_s) == 0
+    assert stop_grace_s(row, over + timedelta(seconds=30), NUMBERS.allocation_stop_grace_s) == 0
     Job.objects.update(lease_s=0.0)
-    assert stop_grace_s(ID, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
+    assert stop_grace_s(row, over, NUMBERS.allocation_stop_grace_s) == NUMBERS.allocation_stop_grace_s
 
 
 @pytest.mark.parametrize(("lease_s", "lapsed"), [(NUMBERS.job_lease_s, True), (0.0, False)])
@@ -430,13 +425,12 @@ def test_who_ends_a_job_because_its_lease_is_over_says_so(
     node: Node, other: Identity, lease_s: float, lapsed: bool
 ) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     now = timezone.now()
-    jobs.job_allocate(other, ID, 1, {}, lease_s, now)
+    allocate(other, lease_s=lease_s, now=now)
     limit_s = lease_s or NUMBERS.job_orphaned_s
-    assert jobs_let_go(now + timedelta(seconds=limit_s + 1)) == 1
-    _, report, _ = report_due(ID, now) or pytest.fail("its end is to be told")
-    assert report["LeaseOver"] is lapsed
+    assert left_alone_for(limit_s + 1) == 1
+    assert due(now).state.lease_over is lapsed
 
 
 def test_what_counts_as_lost_has_ended_where_it_ran() -> None:
@@ -448,9 +442,9 @@ def test_what_counts_as_lost_has_ended_where_it_ran() -> None:
 
 def test_a_lease_is_changed_by_whoever_wants_the_job_still(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     begun = timezone.now()
-    jobs.job_allocate(other, ID, 1, {}, 20.0, begun)
+    allocate(other, lease_s=20.0, now=begun)
 
     def agreed() -> tuple[float, float]:
         job = Job.objects.get()
@@ -461,10 +455,10 @@ def test_a_lease_is_changed_by_whoever_wants_the_job_still(node: Node, other: Id
     assert agreed() == (20, 0)
     jobs.job_confirmed(Job.objects.get(), later[2], 20.0)
     assert agreed() == (20, 2)
-    job, report, digest = report_due(ID, begun) or pytest.fail("it is due")
-    report_heard(job, report, digest, later[3], later[3], {"Wanted": True, "LeaseSeconds": "long"})
+    report = due(begun)
+    report_heard(report, WANTED, later[3], later[3])
     assert agreed() == (20, 3)
-    report_heard(job, report, digest, later[3], later[3], {"Wanted": True, "LeaseSeconds": 0.0})
+    report_heard(report, Wanted(wanted=True, lease_s=0), later[3], later[3])
     jobs.job_confirmed(Job.objects.get(), later[4])
     assert agreed() == (0, 4)
 
@@ -476,21 +470,21 @@ def test_a_job_left_alone_ends_after_its_lease_or_some_hours(
     node: Node, other: Identity, lease_s: float, silent_s: int, ends: bool
 ) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
-    jobs.job_allocate(other, ID, 1, {}, lease_s, timezone.now())
-    assert jobs_let_go(timezone.now() + timedelta(seconds=silent_s)) == int(ends)
-    assert Deployment.objects.get().stop_wanted is ends
+    commit(other, node, tree())
+    allocate(other, lease_s=lease_s)
+    assert left_alone_for(silent_s) == int(ends)
+    assert Deployment.objects.get().stopping is ends
 
 
 def test_the_job_of_a_site_that_was_ended_ends_and_is_told_to_nobody(node: Node, other: Identity) -> None:
     bid(node, other, tree())
-    jobs.job_commit(other, commitment(node, tree()), timezone.now())
+    commit(other, node, tree())
     later = timezone.now() + timedelta(seconds=NUMBERS.job_report_s + 1)
-    assert (jobs_let_go(timezone.now()), jobs_due(later)) == (0, [ID])
+    assert (left_alone_for(0), jobs_due(later)) == (0, [ID])
     ended_note(other.did)
-    assert (jobs_let_go(timezone.now()), jobs_due(later)) == (1, [])
+    assert (left_alone_for(0), jobs_due(later)) == (1, [])
     deployment = Deployment.objects.get()
-    assert (deployment.stop_wanted, deployment.fail_wanted) == (True, True)
+    assert deployment.status == states.FAILED
     assert deployment.reason == "this site has ended its agreement with orchestrator"
 
 
@@ -518,8 +512,8 @@ def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(
     assert "kept for another deployment in the queue, which waits for 2 cores" in json.dumps(refused)
     short = tree(max_runtime="30m")
     bid(node, other, short, nonce=2)
-    jobs.job_commit(other, commitment(node, short, epoch=2), timezone.now())
-    jobs.job_allocate(other, ID, 2, {}, 0.0, timezone.now())
+    commit(other, node, short, epoch=2)
+    allocate(other, 2)
     deployment_advance(ID)
     for row in Allocation.objects.filter(deployment=ID):
         world.started(row)

@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from deployments.nodes.services.redeploy import shares_watch
 from django.utils import timezone
 from hypothesis import given
 from hypothesis import strategies as st
@@ -16,7 +15,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import grant, identity_for_peer
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.names import VOLUME as VOLUME_NAME
-from deployments.models import Deployment, Share
+from deployments.models import Deployment, Part
 from deployments.volume.remote import messages
 from deployments.volume.remote.messages import StoredVolume
 from deployments.volume.remote.selectors import demand_stored
@@ -28,7 +27,15 @@ from node.peers.rules.delivery import Unreachable
 from node.volume.people import folder_name, name_parts, name_with_key, person_key
 from node.volume.services import volume_mounted
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import Provider, again, bids_in, running, submitted, take_work
+from tests.unit.deployments.played_site import (
+    Provider,
+    again,
+    bids_in,
+    running,
+    silent_for,
+    submitted,
+    take_work,
+)
 from tests.unit.node.doorway import House, Sender
 
 across = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
@@ -135,11 +142,7 @@ def test_a_silent_provider_holds_what_has_its_volume_there(here: House, there: P
 def test_redeploy_leaves_a_lost_provider_and_says_so(here: House, there: Provider, stored: str) -> None:
     deployment = running(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
     take_work(here)
-    Share.objects.update(heard_at=timezone.now() - timedelta(seconds=NUMBERS.share_lost_s + 1))
-    shares_watch(timezone.now())
-    deployment_advance(deployment.pk)
-    if not deployment.allocations.exists():
-        bids_in(deployment)
+    silent_for(timedelta(seconds=NUMBERS.share_lost_s + 1))
     assert deployment.allocations.get().node == here.node
     assert deployment.events.filter(text__startswith="the volume data stays behind on").count() == 1
 
@@ -166,7 +169,7 @@ def test_the_list_of_a_provider_brings_back_what_a_backup_lacks(
     here: House, there: Provider, stored: str
 ) -> None:
     theirs = running(here, there, **mounting("other"))
-    Share.objects.create(deployment=_of_another(here, theirs), site=there.other.did, epoch=1, nodes={})
+    Part.objects.create(deployment=_of_another(here, theirs), site=there.other.did, epoch=1)
     listed = [StoredVolume(peer=there.peer_id, name=name, used_bytes=7) for name in (stored, "before")]
     volumes_compare(there.other.did, listed, timezone.now(), whole=True)
     found = {row.name: (row.owner, row.used_bytes, bool(row.missing_at)) for row in Volume.objects.all()}

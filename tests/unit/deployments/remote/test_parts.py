@@ -15,7 +15,8 @@ from capabilities.services import authorize, identity_for_peer
 from deployments.bids.rules.signed import refusal_sign
 from deployments.engine.advance import deployment_advance
 from deployments.manifest import manifest_of
-from deployments.models import Allocation, Bid, BidRequest, Deployment, Share
+from deployments.models import Allocation, Bid, BidRequest, Deployment, Part
+from deployments.remote.messages import JobState
 from deployments.remote.services.provider_messages import bids_arrived, job_reported
 from deployments.rules import states
 from deployments.rules.paths import ensemble_path
@@ -28,7 +29,10 @@ from tests.unit.deployments.played_site import (
     PORTS,
     Provider,
     again,
+    asks,
     bids_in,
+    either_release,  # noqa: F401 - a fixture
+    reports,
     running,
     steps,
     submitted,
@@ -65,10 +69,10 @@ def test_a_provider_may_report_before_its_answer_to_the_commit_has_come(here: Ho
     said: list[tuple[bool, str]] = []
 
     def early(envelope: Envelope) -> Any:
-        if envelope.behavior.endswith("/commit"):
+        if envelope.behavior.endswith(("/commit", "/part")) and "commit" not in there.told:
             key, epoch = envelope.payload()["EnsembleID"], envelope.payload()["Epoch"]
             allowed = authorize(identity_for_peer(there.other.did), f"{ensemble_path(key)}/report").allowed
-            said.append((allowed, job_reported(there.other.did, there.report(key, epoch), timezone.now())))
+            said.append((allowed, reports(there, deployment, there.report(key, epoch, Allocations=[]))))
         return there.answer(envelope)
 
     there.other.answer = early
@@ -180,7 +184,7 @@ def test_who_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -
     assert (request.round, request.asked) == (2, [])
     assert again(deployment).status == states.FAILED
     assert any("somebody was quicker" in line["message"] for line in again(deployment).reasons)
-    assert Share.objects.get().problem["detail"].endswith("somebody was quicker")
+    assert Part.objects.get().problem["detail"].endswith("somebody was quicker")
     assert not Allocation.objects.exists()
 
 
@@ -189,14 +193,12 @@ def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: Hou
     bids_in(deployment)
     there.other.failures = [Unreachable("connect", "nobody listens")] * (NUMBERS.share_commit_tries_max * 3)
     for _ in range(NUMBERS.share_commit_tries_max):
-        Share.objects.update(next_at=timezone.now())
-        steps(deployment)
-    share = Share.objects.get()
-    assert (share.state, "not reached" in share.problem["detail"]) == (Share.State.REVERTING, True)
+        asks(deployment)
+    part = Part.objects.get()
+    assert (part.state, "not reached" in part.problem["detail"]) == (Part.State.REVERTING, True)
     there.other.failures, there.status = [], "Completed"
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
-    assert Share.objects.get().state == Share.State.ENDED
+    asks(deployment)
+    assert Part.objects.get().state == Part.State.ENDED
     assert there.told[-1] == "revert"
 
 
@@ -205,7 +207,7 @@ def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, t
     path = f"{ensemble_path(deployment.pk)}/report"
     Token.objects.update(expires_at=timezone.now())
     assert not authorize(identity_for_peer(there.other.did), path).allowed
-    Share.objects.update(next_at=timezone.now())
+    Part.objects.update(next_at=timezone.now())
     there.refuses["state"] = Refusal("not_authorized", "your right is over here, too", status=403)
     steps(deployment)
     assert authorize(identity_for_peer(there.other.did), path).allowed
@@ -213,18 +215,17 @@ def test_who_is_asked_how_it_is_may_report_again_after_a_long_cut(here: House, t
 
 def test_reports_are_taken_in_their_order_and_of_their_round_alone(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    did, now = there.other.did, timezone.now()
     old = there.report(deployment.pk, 1)
     there.states = {"one": "failed"}
     newer = there.report(deployment.pk, 1)
     newer["Allocations"][0] |= {"reason": "exit_code", "exit_code": 3, "status": "failed"}
-    assert job_reported(did, newer, now) == ""
-    assert job_reported(did, old, now) == ""
+    assert reports(there, deployment, newer) == ""
+    assert reports(there, deployment, old) == ""
     row = Allocation.objects.get()
     assert (row.status, row.reason, row.exit_code) == ("failed", "exit_code", 3)
-    assert "was not given" in job_reported(did, there.report(deployment.pk, 9), now)
-    assert "was not given" in job_reported("did:key:zThief", newer, now)
-    assert "no longer exists" in job_reported(did, there.report("ff" * 32, 1), now)
+    assert "was not given" in reports(there, deployment, there.report(deployment.pk, 9))
+    assert "was not given" in job_reported("did:key:zThief", JobState.model_validate(newer), timezone.now())
+    assert "no longer exists" in reports(there, deployment, there.report("ff" * 32))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.FAILED
 
@@ -236,11 +237,12 @@ def test_what_comes_in_a_report_never_breaks_a_row(here: House, there: Provider)
             {"status": "exploded"},
             {"status": "running", "attempt": -5, "detail": "x" * 100_000, "started_at": "yesterday"},
             {"progress": "\x00" * 500, "health": "wonderful beyond words", "exit_code": 2**70},
+            {"attempt": 2**70, "ports": [2**70, "x"], "up_at": "0001-01-01T00:00:00+23:00", "host": "\x00"},
         )
     ):
         report = there.report(deployment.pk, 1, Sequence=2**60 + number)
         report["Allocations"][0] |= odd
-        assert job_reported(there.other.did, report, timezone.now()) == ""
+        assert reports(there, deployment, report) == ""
         row = Allocation.objects.get()
         row.full_clean(exclude=["spec"])
         assert row.status == "running"
@@ -248,15 +250,15 @@ def test_what_comes_in_a_report_never_breaks_a_row(here: House, there: Provider)
 
 def test_a_shutdown_is_told_and_ends_with_the_answer(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
-    assert (again(deployment).status, Share.objects.get().state) == (
+    assert (again(deployment).status, Part.objects.get().state) == (
         states.SHUTTING_DOWN,
-        Share.State.REVERTING,
+        Part.State.REVERTING,
     )
     there.status, there.states = "Completed", {"one": "terminated"}
     steps(deployment)
-    assert (again(deployment).status, Share.objects.get().state) == (states.COMPLETED, Share.State.ENDED)
+    assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
     assert Allocation.objects.get().status == "terminated"
 
 
@@ -264,7 +266,7 @@ def test_the_manifest_says_what_the_provider_reports(here: House, there: Provide
     deployment = running(here, there)
     report = there.report(deployment.pk, 1)
     report["Allocations"][0] |= {"priv_addr": "172.20.0.7"}
-    job_reported(there.other.did, report, timezone.now())
+    reports(there, deployment, report)
     manifest = manifest_of(again(deployment))
     (row,) = manifest["allocations"].values()
     assert (row["status"], row["priv_addr"]) == ("running", "172.20.0.7")
@@ -282,7 +284,7 @@ def test_a_commit_that_is_answered_with_nonsense_is_refused(here: House, there: 
     bids_in(deployment)
     steps(deployment)
     assert again(deployment).status == states.FAILED
-    assert "cannot be used" in Share.objects.get().problem["detail"]
+    assert "cannot be used" in Part.objects.get().problem["detail"]
 
 
 @pytest.mark.parametrize("odd", [None, "x", {"Status": "ShuttingDown"}])
@@ -290,7 +292,7 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_does_not_end(
     here: House, there: Provider, odd: Any
 ) -> None:
     deployment = running(here, there)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.status = "ShuttingDown"
     if odd:
@@ -298,46 +300,45 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_does_not_end(
     steps(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
     limit_s = NUMBERS.share_stop_unreachable_s if odd else NUMBERS.share_stop_max_s
-    Share.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=limit_s + 1))
+    Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=limit_s + 1))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.COMPLETED
-    assert Share.objects.get().state == Share.State.REVERTING
+    assert Part.objects.get().state == Part.State.REVERTING
 
 
 def test_who_is_stopping_is_asked_again_after_a_pause_or_once_it_says_that_it_is_done(
     here: House, there: Provider
 ) -> None:
     deployment = running(here, there)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.status = "ShuttingDown"
     for _ in range(3):
         steps(deployment)
     assert there.told.count("revert") == 1
     there.status, there.states = "Completed", {"one": "terminated"}
-    job_reported(there.other.did, there.report(deployment.pk, 1), timezone.now())
+    reports(there, deployment)
     steps(deployment)
-    assert (again(deployment).status, Share.objects.get().state) == (states.COMPLETED, Share.State.ENDED)
+    assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
 
 
 def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_is_away(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     steps(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
-    Share.objects.update(
+    Part.objects.update(
         stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s + 1)
     )
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.COMPLETED
     assert "told to stop as soon as it answers" in Allocation.objects.get().detail
-    assert Share.objects.get().state == Share.State.REVERTING
+    assert Part.objects.get().state == Part.State.REVERTING
     there.other.failures, there.status = [], "Completed"
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
-    assert Share.objects.get().state == Share.State.ENDED
+    asks(deployment)
+    assert Part.objects.get().state == Part.State.ENDED
 
 
 def test_what_ended_before_it_was_started_has_not_completed(here: House, there: Provider) -> None:
@@ -349,14 +350,14 @@ def test_what_ended_before_it_was_started_has_not_completed(here: House, there: 
         steps(deployment)
     assert there.told.count("allocate") == NUMBERS.rounds_ended_there_max
     assert again(deployment).status == states.FAILED
-    assert Allocation.objects.get().reason == "stopped_there"
+    assert deployment.allocations.get().reason == "stopped_there"
 
 
 def test_what_a_provider_stops_unasked_has_failed(here: House, there: Provider) -> None:
     deployment = running(here, there)
     there.states, there.status = {"one": "terminated"}, "Failed"
     report = there.report(deployment.pk, 1, Reason="its owner wanted the machine")
-    job_reported(there.other.did, report, timezone.now())
+    reports(there, deployment, report)
     row = Allocation.objects.get()
     assert (row.status, row.reason, row.detail) == ("failed", "stopped_there", "its owner wanted the machine")
     deployment_advance(deployment.pk)
@@ -365,11 +366,11 @@ def test_what_a_provider_stops_unasked_has_failed(here: House, there: Provider) 
 
 def test_nobody_says_stopped_of_what_a_site_may_still_run(here: House, there: Provider) -> None:
     deployment = running(here, there)
-    Deployment.objects.update(stop_wanted=True)
+    Deployment.objects.update(desired="stop")
     deployment_advance(deployment.pk)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     steps(deployment)
-    Share.objects.update(
+    Part.objects.update(
         stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s + 1)
     )
     deployment_advance(deployment.pk)
@@ -377,7 +378,6 @@ def test_nobody_says_stopped_of_what_a_site_may_still_run(here: House, there: Pr
     assert (found.status, found.outcome, unreached(found)) == (states.COMPLETED, "unconfirmed", ["there"])
     assert Allocation.objects.get().reason == "unconfirmed"
     there.other.failures, there.status, there.states = [], "Completed", {"one": "terminated"}
-    Share.objects.update(next_at=timezone.now())
-    steps(deployment)
+    asks(deployment)
     found = again(deployment)
     assert (found.status, found.outcome, unreached(found)) == (states.COMPLETED, "stopped", [])

@@ -1,0 +1,123 @@
+"""An orchestrator that is played: it sends its messages straight to this site's handlers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any
+
+from django.utils import timezone
+
+from capabilities.models import Identity
+from deployments.bids.rules.request import Requested
+from deployments.engine import provider
+from deployments.engine.advance import deployment_advance
+from deployments.ensemble.parts import part_of
+from deployments.models import Allocation, Deployment
+from deployments.remote.messages import AllocateRequest, CommitRequest, CommitResponse, PartRequest
+from deployments.remote.rules.reports import InstanceReport
+from deployments.remote.services import jobs
+from deployments.remote.services.received_requests import request_answer
+from deployments.remote.services.reports import report_answered
+from deployments.rules.versions import only
+from node.models import Node
+from tests.unit.deployments import world
+
+ID = "ab" * 32
+Tree = dict[str, Any]
+
+
+def part(tree: Tree) -> Tree:
+    ensemble, _ = world.parse_or_refuse(tree)
+    return part_of(ensemble, list(ensemble.nodes)).document()
+
+
+def commit(
+    site: Identity,
+    node: Node,
+    tree: Tree,
+    epoch: int = 1,
+    *,
+    key: str = ID,
+    now: datetime | None = None,
+    **more: Any,
+) -> CommitResponse:
+    """Commit a whole job, as releases before 0.3 do."""
+    usual = {"nonce": epoch, "nodes": dict.fromkeys(tree["nodes"], node.peer_id)}
+    asked = CommitRequest(ensemble_id=key, epoch=epoch, ensemble=part(tree), **usual | more)
+    return jobs.committed(provider.job_commit(site, asked, now or timezone.now()))
+
+
+def allocate(site: Identity, epoch: int = 1, *, now: datetime | None = None, **more: Any) -> None:
+    """Start a whole job."""
+    provider.job_allocate(site, AllocateRequest(ensemble_id=ID, epoch=epoch, **more), now or timezone.now())
+
+
+@dataclass
+class Orchestrator:
+    """A site of this release. `wishes` has its wanted instances by name and round."""
+
+    site: Identity
+    node: Node
+    tree: Tree
+    key: str = ID
+    generation: int = 0
+    wishes: dict[tuple[str, int], Tree] = field(default_factory=dict)
+    sent: list[PartRequest] = field(default_factory=list)
+
+    def bid(self, number: int, *names: str, **more: Any) -> None:
+        ensemble = only(world.parse_or_refuse(self.tree)[0], names)
+        request_answer(self.site, Requested.of(ensemble).document(self.key, number) | more, timezone.now())
+
+    def wish(self, desired: str, *names: str, number: int = 1, **more: Any) -> Orchestrator:
+        for name in names:
+            known = self.wishes.get(
+                (name, number), {"name": name, "round": number, "peer": self.node.peer_id}
+            )
+            self.wishes[name, number] = known | {"desired": desired} | more
+        return self
+
+    def message(self, **more: Any) -> Tree:
+        self.generation += 1
+        return {
+            "ensemble_id": self.key,
+            "epoch": 1,
+            "generation": self.generation,
+            "instances": list(self.wishes.values()),
+            "ensemble": part(self.tree),
+            "lease_s": 20,
+        } | more
+
+    def send(self, **more: Any) -> None:
+        self.sent.append(PartRequest.model_validate(self.message(**more)))
+        provider.part_accept(self.site, self.sent[-1], timezone.now())
+
+    def hold(self, *names: str, number: int = 1, **more: Any) -> None:
+        self.bid(number, *names)
+        self.wish("hold", *names, number=number).send(**more)
+
+    def run(self, *names: str, number: int = 1, leased: bool = False) -> None:
+        """Place and start allocations."""
+        self.hold(*names, number=number)
+        self.wish("run", *names, number=number, leased=leased).send()
+        for name in names:
+            world.started(self.row(name, number))
+        deployment_advance(self.key)
+
+    def stop(self, name: str) -> None:
+        self.wish("stop", name).send()
+        world.ended(self.row(name), "stopped", None)
+        deployment_advance(self.key)
+
+    def start(self, name: str, **more: Any) -> None:
+        self.wish("run", name, desired_attempt=self.row(name).attempt + 1).send(**more)
+
+    def row(self, name: str, number: int = 1) -> Allocation:
+        return Allocation.objects.get(deployment=self.key, name=name, round=number)
+
+    @property
+    def job(self) -> Deployment:
+        return Deployment.objects.get(pk=self.key)
+
+    def report(self) -> dict[tuple[str, int | None], InstanceReport]:
+        return {(one.name, one.round): one for one in report_answered(self.key, timezone.now()).instances()}
