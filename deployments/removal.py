@@ -93,7 +93,7 @@ def _mark(keys: list[str], actor: str) -> int:
 
 def tombstone(allocation: Allocation, actor: str) -> AllocationTombstone:
     """Return the tombstone of an allocation, not yet stored."""
-    params = (allocation.spec.get("execution") or {}) if isinstance(allocation.spec, dict) else {}
+    params = allocation.workload.execution.params
     return AllocationTombstone(
         allocation_id=allocation.public_id if allocation.current else allocation.instance_id,
         deployment_id=allocation.deployment_id,

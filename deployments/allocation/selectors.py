@@ -16,7 +16,6 @@ from capabilities.rules.supplies import Holder
 from deployments.allocation.rules.usage import Point, of_granted, rates, series
 from deployments.models import Allocation, AllocationSample, Part
 from deployments.selectors import allocations_visible_to
-from node.machine.rules.resources import Resources
 from node.peers.selectors.names import SiteNames
 
 FIELDS = (
@@ -75,7 +74,7 @@ def _points(
 
 
 def _figures(allocation: Allocation, points: Sequence[Point]) -> dict[str, Any]:
-    granted = Resources.parse(allocation.spec.get("granted") or {})
+    granted = allocation.resources
     running = allocation.status == Allocation.Status.RUNNING
     last = points[-1] if points and running else None
     before = points[-2] if len(points) > 1 else None

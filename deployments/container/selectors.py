@@ -13,7 +13,6 @@ from deployments.outside import OUTSIDE
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to, visible_to, with_id
 from node.actors.registry import Call
-from node.machine.rules.resources import Resources
 from node.models import ForeignContainer
 from node.selectors import external_containers_visible_to
 
@@ -38,8 +37,8 @@ def external_rows(call: Call, executor: str = "") -> QuerySet[ForeignContainer]:
 
 def own_item(row: Allocation) -> ContainerItem:
     """Return the item of the response for a container that the node started."""
-    granted = Resources.parse(row.spec.get("granted") or {})
-    params = (row.spec.get("execution") or {}).get("params") or {}
+    granted = row.resources
+    params = row.workload.execution.params
     return ContainerItem(
         execution_id=row.execution_id,
         container_name=container_name(row),

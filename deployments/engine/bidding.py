@@ -100,7 +100,7 @@ class Bidder:
         # Other sites have to commit first, and this node can use that time.
         here = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
         for executor in {
-            row.executor for row in here if not row.spec["execution"]["params"].get("network_mode")
+            row.executor for row in here if not row.workload.execution.params.get("network_mode")
         }:
             wake(PREPARE_NETWORK, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
         return None

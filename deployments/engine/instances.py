@@ -63,7 +63,7 @@ def give_environment(rows: QuerySet[Allocation], values: Mapping[str, str]) -> N
     """Add variables to the environment of instances that have not started."""
     for row in rows if values else ():
         spec = with_environment(ensemble_in(row.version_id).allocations[row.name], values)
-        Allocation.objects.filter(pk=row.pk).update(spec=row.spec | allocation_document(spec))
+        Allocation.objects.filter(pk=row.pk).update(spec=allocation_document(spec))
 
 
 def resume(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) -> None:

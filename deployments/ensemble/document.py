@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict
 from decimal import Decimal
 from typing import Any
@@ -51,7 +51,7 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "ready_when": "" if spec.ready_when == model.STARTED else spec.ready_when,
         "provision": list(spec.provision),
         "keys": [_set(asdict(key)) for key in spec.keys],
-        "volume": [_volume_document(volume) for volume in spec.volumes],
+        "volume": [volume_document(volume) for volume in spec.volumes],
         "healthcheck": _healthcheck_document(spec.healthcheck) if spec.healthcheck else None,
         "restart": _restart_document(spec.restart) if spec.restart else None,
         "retry": spec.retry,
@@ -127,7 +127,8 @@ def _supervisor_document(spec: model.SupervisorSpec) -> dict[str, Any]:
     }
 
 
-def _volume_document(spec: model.VolumeSpec) -> dict[str, Any]:
+def volume_document(spec: model.VolumeSpec) -> dict[str, Any]:
+    """Return one volume's JSON object."""
     return _set(asdict(spec) | {"servers": list(spec.servers)}) | {"read_only": spec.read_only}
 
 
@@ -203,12 +204,7 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         resources=_resources_of(body["resources"]),
         execution=model.Execution(execution["type"], dict(execution["params"])),
         dns_name=body["dns_name"],
-        volumes=tuple(
-            model.VolumeSpec(
-                **{**volume, **{key: tuple(volume.get(key, ())) for key in ("servers", "formerly")}}
-            )
-            for volume in body.get("volume", ())
-        ),
+        volumes=volumes_of(body.get("volume")),
         healthcheck=healthcheck_of(check) if check else None,
         failure_recovery=body["failure_recovery"],
         depends_on=tuple(body.get("depends_on", ())),
@@ -219,6 +215,14 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         retry=body.get("retry", 0),
         max_runtime_ns=body.get("max_runtime", 0),
         results=tuple(body.get("results", ())),
+    )
+
+
+def volumes_of(items: Iterable[Mapping[str, Any]] | None) -> tuple[model.VolumeSpec, ...]:
+    """Return the volumes of an allocation's member `volume`, for a query that reads only that."""
+    return tuple(
+        model.VolumeSpec(**{**item, **{key: tuple(item.get(key, ())) for key in ("servers", "formerly")}})
+        for item in items or ()
     )
 
 

@@ -134,6 +134,11 @@ class VolumeSpec:
     create: bool = False
     unnamed: bool = False
 
+    @property
+    def folder(self) -> str:
+        """The name under which a node lists the volume."""
+        return (self.src or self.name).rpartition("/")[2]
+
 
 @dataclass(frozen=True, slots=True)
 class KeySpec:

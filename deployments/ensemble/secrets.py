@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.container import FILES
-from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.text.placeholders import SECRET, unescape
 
 VARIABLES: Final = "secret_environment"
@@ -29,17 +29,14 @@ def named_in(params: Mapping[str, Any]) -> set[str]:
     return texts_in(params) | {str(file[MEMBER]) for file in _files(params)}
 
 
-def named_by(spec: Mapping[str, Any]) -> set[str]:
-    """Return the names of all secrets in the document of an allocation."""
-    execution = spec.get("execution")
-    params = execution.get("params") if isinstance(execution, Mapping) else None
-    keys = {str(key[MEMBER]) for key in spec.get("keys") or () if key.get(MEMBER)}
-    return keys | (named_in(params) if isinstance(params, Mapping) else set())
-
-
 def secrets_of(spec: AllocationSpec) -> set[str]:
     """Return the names of all secrets that an allocation needs."""
     return named_in(spec.execution.params) | {key.secret for key in spec.keys if key.secret}
+
+
+def names_in(ensemble: Ensemble) -> set[str]:
+    """Return the names of all secrets that an ensemble needs."""
+    return {name for spec in ensemble.allocations.values() for name in secrets_of(spec)}
 
 
 def texts_in(params: Mapping[str, Any]) -> set[str]:

@@ -73,7 +73,7 @@ def images_awaited_on(node: Node) -> set[str]:
 
 
 def _awaited(one: Unplaced) -> str:
-    return str(one.spec["execution"]["params"].get("image", "")) if one.spec["executor"] == "docker" else ""
+    return str(one.spec.execution.params.get("image", "")) if one.spec.executor == "docker" else ""
 
 
 def _built(rows: QuerySet[Allocation]) -> dict[str, str]:

@@ -8,9 +8,13 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
+from deployments.ensemble.document import allocation_of
+from deployments.ensemble.model import AllocationSpec
 from deployments.rules.failures import explain
+from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
 from node.machine.rules.instances import instance_id, public_id
+from node.machine.rules.resources import Resources
 from node.models import Node
 from node.volume.people import keeper
 from node.workers.claims import Leased
@@ -30,6 +34,9 @@ class Allocation(Recorded, Leased):
 
     not_recorded = (
         "spec",
+        "granted",
+        "image_check",
+        "lasts_s",
         "detail",
         "progress",
         "health_detail",
@@ -81,6 +88,15 @@ class Allocation(Recorded, Leased):
     executor = models.CharField(max_length=16)
     spec = models.JSONField(
         help_text="The allocation as parsed: execution, resources, volumes, keys, scripts."
+    )
+    granted = models.JSONField(
+        default=dict, blank=True, help_text="The resources that its node has committed to it."
+    )
+    image_check = models.JSONField(
+        null=True, blank=True, help_text="The health check that the image of its attempt brings."
+    )
+    lasts_s = models.FloatField(
+        null=True, blank=True, help_text="The longest time that it holds its resources; empty: not known."
     )
     level = models.PositiveIntegerField(default=0, help_text="Depth in depends_on; lower levels start first.")
     awaited_to_end = models.BooleanField(
@@ -200,6 +216,24 @@ class Allocation(Recorded, Leased):
     def replaced_instance_id(self) -> str | None:
         """The `instance_id` of the instance whose place it took."""
         return self.replaces_id and instance_id(self.replaces_id)
+
+    @property
+    def workload(self) -> AllocationSpec:
+        """What it runs: `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
+        return allocation_of(self.name, self.spec)
+
+    @property
+    def resources(self) -> Resources:
+        """What it was granted."""
+        return Resources.parse(self.granted)
+
+    @property
+    def bindings(self) -> tuple[PortBinding, ...]:
+        """Its public ports."""
+        return tuple(
+            PortBinding(port["public"], port["private"], port["protocol"], port.get("address", ""))
+            for port in self.ports
+        )
 
     @property
     def stopping(self) -> bool:

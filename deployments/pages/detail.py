@@ -164,10 +164,7 @@ def deployment_page(
     `kind` limits the timeline to events of that kind. `asked` selects the bids, as in `bids_of`.
     """
     rows = deployment.allocations.select_related("node").annotate(kept_bytes=kept_size())
-    # Only the page of a job shows the granted resources, which `spec` holds.
-    allocations: list[Allocation] = list(
-        (rows if deployment.site else rows.defer("spec"))[:ALLOCATIONS_SHOWN]
-    )
+    allocations: list[Allocation] = list(rows.defer("spec")[:ALLOCATIONS_SHOWN])
     total = len(allocations)
     if total == ALLOCATIONS_SHOWN:
         total = deployment.allocations.count()

@@ -222,7 +222,7 @@ def committed_of(deployment: Deployment, allocations: Iterable[Allocation]) -> l
         return []
     found = []
     for row in allocations:
-        of = Resources.parse(row.spec.get("granted") or {})
+        of = row.resources
         parts = [
             f"{cores(of.cpu_centicores)} cores",
             f"{gib(of.ram_bytes)} GiB",

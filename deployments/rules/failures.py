@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from capabilities.rules.product import DMS
+from deployments.ensemble.model import ResourceSpec
 from deployments.rules.reasons import Line, complete
 from node.machine.rules.quantities import show_bytes
 
@@ -90,7 +91,6 @@ STOPPED_THERE: Final = "stopped_there"
 LEASE_OVER: Final = "lease_over"
 ENDED_THERE: Final = (STOPPED_THERE, LEASE_OVER)
 WORDS = {"oom_killed": "killed for memory", "idle_gpus": "idle GPUs"}
-LIMITS = {"oom_killed": "ram", "disk_limit": "disk"}
 
 
 def disk_hint(name: str) -> str:
@@ -124,7 +124,7 @@ def failure_line(
     cause: str,
     detail: str = "",
     exit_code: int | None = None,
-    spec: Mapping[str, Any] | None = None,
+    resources: ResourceSpec | None = None,
 ) -> Line:
     """Return the failure of an allocation as a reason in which every member has a value."""
     needed, hint = CAUSES.get(cause, MORE)
@@ -136,14 +136,14 @@ def failure_line(
             "check": cause or "failed",
             "message": detail or cause or "failed",
             "needed": needed,
-            "available": _available(cause, exit_code, spec or {}),
+            "available": _available(cause, exit_code, resources or ResourceSpec()),
             "hint": hint.format_map(names),
         }
     )
 
 
-def _available(cause: str, exit_code: int | None, spec: Mapping[str, Any]) -> str:
-    if cause in LIMITS:
-        size = int(spec.get("resources", {}).get(LIMITS[cause], {}).get("size") or 0)
+def _available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
+    limits = {"oom_killed": resources.ram_bytes, "disk_limit": resources.disk_bytes}
+    if (size := limits.get(cause)) is not None:
         return f"a limit of {show_bytes(size)}" if size else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else explain(cause) or "failed"

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any
 
 from django.db.models import Q, QuerySet, TextField
 from django.db.models.functions import Cast
@@ -15,9 +14,10 @@ from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from capabilities.token.rules.chains import covered
-from deployments.ensemble.secrets import named_by
+from deployments.ensemble.secrets import names_in
 from deployments.models import Deployment, Secret
 from deployments.rules import states
+from deployments.version.selectors import ensemble_in
 
 NEW = "/dms/node/deployment/new"
 
@@ -86,11 +86,8 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[Deployment]]:
         if row.owner_id not in usable:
             usable[row.owner_id] = usable_by(row.owner)
         known = usable[row.owner_id].found
-        for key in {known[name].pk for name in names_in(row.ensemble) if name in known} & users.keys():
+        for key in {
+            known[name].pk for name in names_in(ensemble_in(row.version_id)) if name in known
+        } & users.keys():
             users[key].append(row)
     return users
-
-
-def names_in(document: Mapping[str, Any]) -> set[str]:
-    """Return the names of all secrets in the V1 document of an ensemble."""
-    return {name for spec in document["V1"]["allocations"].values() for name in named_by(spec)}

@@ -29,7 +29,6 @@ from deployments.ensemble.secrets import (
     MEMBER,
     NAME,
     filled,
-    named_by,
     secrets_of,
     text_of,
     texts_in,
@@ -252,7 +251,7 @@ def values_before(allocation: Allocation, names: Collection[str]) -> Values | No
 
 def covers_of(allocation: Allocation) -> Covers:
     """Return what the log of an allocation has to hide."""
-    if not named_by(allocation.spec):
+    if not secrets_of(allocation.workload):
         return NOTHING
     return covers_on([allocation.pk]).get(allocation.pk, NOTHING)
 

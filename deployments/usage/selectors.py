@@ -19,7 +19,6 @@ from deployments.rules.hours import HOUR, hour_of
 from deployments.selectors import allocations_visible_to, visible_to
 from deployments.usage.rules import AMOUNTS, LENGTHS, Amounts, By, Measured, Period, amounts
 from deployments.usage.services import usage_uncounted
-from node.machine.rules.resources import Resources
 from node.models import Node
 from node.selectors import host_node
 
@@ -142,5 +141,5 @@ def _now(identity: Identity, now: datetime, node: Node | None) -> Iterable[Usage
             node_id=allocation.node_id,
             owner_id=allocation.owner_id,
             team_id=allocation.deployment.team_id,
-            **asdict(amounts(seconds, Resources.parse(allocation.spec.get("granted") or {}), used)),
+            **asdict(amounts(seconds, allocation.resources, used)),
         )

@@ -106,7 +106,7 @@ def _hour(start: datetime, end: datetime, deployments: Collection[str] | None) -
     # The use of a deleted deployment is stored already.
     rows = Allocation.objects.filter(pk__in=keys, deployment__delete_wanted=False).order_by()
     names = "deployment_id", "deployment__name", "deployment__team_id", "owner_id", "node_id"
-    allocated = {row["pk"]: row for row in rows.values("pk", "spec__granted", *names)}
+    allocated = {row["pk"]: row for row in rows.values("pk", "granted", *names)}
     for attempt, sampled in measured.items():
         row = allocated.get(attempt[0])
         if row is None:
@@ -120,7 +120,7 @@ def _hour(start: datetime, end: datetime, deployments: Collection[str] | None) -
         new = began >= start - BEFORE
         cpu_ns = grown(sampled["last_ns"], sampled["least_ns"], base_ns, begun_here=new)
         sizes = Measured(cpu_ns, sampled["ram"] or 0.0, sampled["disk"] or 0.0)
-        granted = Resources.parse(row["spec__granted"] or {})
+        granted = Resources.parse(row["granted"])
         place = row["deployment_id"], row["node_id"]
         used[place] = used.get(place, Amounts()) + amounts(max(0.0, seconds), granted, sizes)
         found[place] = UsageHour(

@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
 from deployments.bids.services.predecessors import claimant_of
+from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment
 from deployments.rules import states
@@ -143,10 +144,10 @@ def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:
     rows = Allocation.objects.filter(owner=owner, status=Allocation.Status.PENDING, desired__in=states.WANTED)
     mounted = rows.order_by("created_at").values_list("pk", "node", "spec__volume")
     coming = {
-        (node_id, one["src"]): key
+        (node_id, one.src): key
         for key, node_id, listed in mounted
-        for one in listed or ()
-        if one.get("src") in names
+        for one in volumes_of(listed)
+        if one.src in names
     }
     nodes = Node.known.in_bulk({node_id for node_id, _ in coming})
     return [

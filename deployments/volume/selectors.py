@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from django.db.models import CharField, OuterRef, Q, QuerySet, Subquery, Value
 from django.db.models.functions import Concat
@@ -14,7 +13,9 @@ from capabilities.people.services import team_ids
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import authorize, bound_to, sees_all
+from deployments.ensemble.document import volumes_of
 from deployments.ensemble.members.container import bundles_of
+from deployments.ensemble.model import AllocationSpec, VolumeSpec
 from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import Allocation
 from deployments.quota.services import limits_of, used_by
@@ -61,8 +62,8 @@ def _lacks(identity: Identity, volume: Volume, path: str) -> str:
     if last is None:
         return f"it belongs to {volume.owner}"
     # An unnamed volume is always writable, and only the node that has it lists it among the allocation's volumes.
-    items = _items_for(volume, last.spec)
-    if all(item.get("read_only") for item in items) and (items or not volume.deployment_name):
+    items = _items_for(volume, last.workload)
+    if all(item.read_only for item in items) and (items or not volume.deployment_name):
         return f"{last.deployment.name} mounts it read-only"
     return team_share_lacks(identity, last.deployment, path)
 
@@ -104,8 +105,8 @@ def mounted_by(volumes: Sequence[Volume]) -> dict[int, list[str]]:
     rows = Allocation.objects.filter(node__in={node for node, _, _ in places})
     rows = rows.filter(owner__in={owner for _, owner, _ in places if owner})
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
-    for key, node_id, owner_id, volumes_of in rows.values_list("pk", "node_id", "owner_id", "spec__volume"):
-        for name in {volume_name(one) for one in volumes_of or ()}:
+    for key, node_id, owner_id, items in rows.values_list("pk", "node_id", "owner_id", "spec__volume"):
+        for name in {one.folder for one in volumes_of(items)}:
             if place := places.get((node_id, owner_id, name)):
                 found[place].append(key)
     # Only another site knows what its images declare, and tells which allocation had an unnamed volume last.
@@ -139,15 +140,15 @@ def _waits_for(one: Unplaced, volume: Volume) -> bool:
     if one.owner_id != volume.owner_id:
         return False
     if volume.name == FILES_VOLUME:
-        return bool(bundles_of(one.spec["execution"]["params"]))
+        return bool(bundles_of(one.spec.execution.params))
     declares = one.deployment_name == volume.deployment_name and one.key.endswith(
         f".{volume.allocation_name}"
     )
     return one.may_come_to(volume.node) and (declares or bool(_items_for(volume, one.spec)))
 
 
-def _items_for(volume: Volume, spec: Mapping[str, Any]) -> list[Mapping[str, Any]]:
-    return [item for item in spec.get("volume") or () if volume_name(item) == volume.name]
+def _items_for(volume: Volume, spec: AllocationSpec) -> list[VolumeSpec]:
+    return [item for item in spec.volumes if item.folder == volume.name]
 
 
 def bundles_used_by(owner_id: int | None) -> list[str]:
@@ -177,19 +178,19 @@ def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
     rows = (
         Allocation.objects.filter(pk__in=keys).exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
     )
-    placed = rows.values_list("pk", "deployment_id", "deployment__name", "spec")
+    placed = rows.select_related("deployment").only("name", "spec", "deployment__name")
     waiting = [one for one in unplaced([volume.owner_id or 0]) if one.key in keys]
-    users = [(*row, False) for row in placed]
+    users = [(row.pk, row.deployment_id, row.deployment.name, row.workload, False) for row in placed]
     users += [(one.key, one.deployment_id, one.deployment_name, one.spec, True) for one in waiting]
-    declared = [{"mount_destination": volume.destination}] if volume.deployment_name else []
+    declared = [VolumeSpec("local", volume.destination)] if volume.deployment_name else []
     return [
         Mounted(
             key,
             deployment_id,
             deployment_name,
             waits,
-            str(item.get("mount_destination") or f"/{item.get('name', '')}"),
-            bool(item.get("read_only")),
+            item.mount_destination or f"/{item.name}",
+            item.read_only,
             max(0, volume.charges.get(key, 0)),
             _disk_limit(spec, volume.node),
         )
@@ -198,11 +199,10 @@ def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
     ]
 
 
-def _disk_limit(spec: Mapping[str, Any], node: Node) -> int:
+def _disk_limit(spec: AllocationSpec, node: Node) -> int:
     """Return how much an allocation may write; 0 if that is the whole offer of a node of another site."""
-    size = (spec.get("granted") or spec["resources"]).get("disk", {}).get("size")
-    reserved = Resources(disk_bytes=int(size or 0))
-    disk = {"disk": spec["resources"].get("disk", {})}
+    reserved = Resources(disk_bytes=spec.resources.disk_bytes)
+    disk = {"disk": spec.resources.details.get("disk", {})}
     return ceiling(disk, reserved, onboarded(node) or reserved).disk_bytes
 
 
@@ -212,8 +212,3 @@ def disk_quota(owner: Identity | None) -> tuple[int, int | None]:
         return 0, None
     limit = limits_of(owner)[0].disk_bytes
     return used_by([owner])[owner.pk].disk_bytes, None if limit is None or limit < 0 else limit
-
-
-def volume_name(volume: Mapping[str, Any]) -> str:
-    """Return the name of the volume that an entry in `volume` of an allocation mounts."""
-    return str(volume.get("src") or volume.get("name") or "").rpartition("/")[2]

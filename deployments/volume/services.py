@@ -7,18 +7,19 @@ same place, the new one uses that volume again.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from typing import Any
 
 from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import AllocationSpec, Ensemble, VolumeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.version.selectors import ensemble_in
 
 # The number of earlier allocations of the same name that are compared.
 LOOKED_AT = 50
@@ -58,45 +59,43 @@ def _name_before(owner: Identity, spec: AllocationSpec, ensemble: Ensemble, volu
     """Return the name of the volume that the same service last mounted at the same place, or an empty text."""
     names = {volume.src, *volume.formerly}
     claimed = set()
-    for body, services in _earlier(owner, spec.name):
-        for item in body.get("volume") or ():
-            src = str(item.get("src"))
-            told = {src, *item.get("formerly", ())}
+    for mounted, services in _earlier(owner, spec.name):
+        for item in mounted:
+            src = item.src
+            known = {src, *item.formerly}
             if src not in names:
                 continue
-            if len(told) > 1 and told != names:
+            if len(known) > 1 and known != names:
                 claimed.add(src)  # another project with a service of the same name uses it
             elif (
                 src not in claimed
-                and item.get("mount_destination") == volume.mount_destination
+                and item.mount_destination == volume.mount_destination
                 and _alike(services, ensemble)
             ):
                 return src
     return ""
 
 
-def _earlier(owner: Identity, name: str) -> Iterator[tuple[Mapping[str, Any], dict[str, str]]]:
-    """Yield the earlier allocations of this name, the newest first, each with the images of its whole ensemble."""
+def _earlier(owner: Identity, name: str) -> Iterator[tuple[tuple[VolumeSpec, ...], dict[str, str]]]:
+    """Yield the volumes of earlier allocations of this name, the newest first, with the images of their ensembles."""
     rows = Allocation.objects.filter(owner=owner, name=name, deployment__site="").order_by("-created_at")
-    for body, document in rows.values_list("spec", "version__ensemble")[:LOOKED_AT]:
-        yield body, {key: _image(item) for key, item in document["V1"]["allocations"].items()}
+    for items, version in rows.values_list("spec__volume", "version_id")[:LOOKED_AT]:
+        yield volumes_of(items), _images(ensemble_in(version))
 
 
-def _image(body: Mapping[str, Any]) -> str:
-    return (
-        str(body["execution"]["params"].get("image", ""))
-        .partition("@")[0]
-        .rpartition("/")[2]
-        .partition(":")[0]
-    )
+def _images(ensemble: Ensemble) -> dict[str, str]:
+    """Return the image of each allocation, without its registry, tag and digest."""
+    images = {
+        name: str(spec.execution.params.get("image", "")) for name, spec in ensemble.allocations.items()
+    }
+    return {
+        name: image.partition("@")[0].rpartition("/")[2].partition(":")[0] for name, image in images.items()
+    }
 
 
 def _alike(services: Mapping[str, str], ensemble: Ensemble) -> bool:
     """Return whether two ensembles come from one compose file, to which services may have been added or removed."""
-    now = {
-        name: _image({"execution": {"params": spec.execution.params}})
-        for name, spec in ensemble.allocations.items()
-    }
+    now = _images(ensemble)
     return services.items() <= now.items() or now.items() <= services.items()
 
 
@@ -114,8 +113,8 @@ def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None
     wanted = _written(ensemble)
     if not wanted:
         return
-    for key, document in unfinished_called(owner, name).values_list("pk", "version__ensemble"):
-        before = Ensemble.from_document(document)
+    for key, version in unfinished_called(owner, name).values_list("pk", "version_id"):
+        before = ensemble_in(version)
         for service, volume in sorted(wanted & _written(before)):
             places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}
             if len(places - {""}) < 2:  # on two nodes, these are two volumes
@@ -129,7 +128,7 @@ def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None
 
 def writer_ending(allocation: Allocation) -> str:
     """Return which allocation of a deployment that is being stopped still writes to a volume of this one, or ""."""
-    wanted = _writable(allocation.spec.get("volume"))
+    wanted = _writable(allocation.workload)
     if not wanted:
         return ""
     rows = Allocation.objects.filter(
@@ -137,7 +136,7 @@ def writer_ending(allocation: Allocation) -> str:
     )
     ending = rows.filter(deployment__desired=states.Desired.STOP).exclude(deployment=allocation.deployment_id)
     for row in ending.select_related("deployment").only("name", "ensemble_node", "spec", "deployment__name"):
-        if shared := wanted & _writable(row.spec.get("volume")):
+        if shared := wanted & _writable(row.workload):
             # Those with whom this deployment is shared read the text, and may not see the owner's others.
             same = row.deployment.name == allocation.deployment.name
             other = f"{row} of {row.deployment.name}" if same else "another deployment"
@@ -145,8 +144,8 @@ def writer_ending(allocation: Allocation) -> str:
     return ""
 
 
-def _writable(volumes: Iterable[Mapping[str, Any]] | None) -> set[str]:
-    return {str(one.get("src")) for one in volumes or () if one.get("src") and not one.get("read_only")}
+def _writable(spec: AllocationSpec) -> set[str]:
+    return {one.src for one in spec.volumes if one.src and not one.read_only}
 
 
 def _written(ensemble: Ensemble) -> set[tuple[str, str]]:

@@ -11,8 +11,8 @@ import json
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import count
-from typing import Any
 
 from django.db import transaction
 from django.db.models import Exists, OuterRef, Q, QuerySet
@@ -20,6 +20,8 @@ from django.utils import timezone
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.document import allocation_document
+from deployments.ensemble.model import VolumeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.timeline import record
@@ -62,15 +64,12 @@ def unnamed_take(
         # Deployments of one name choose in turn.
         Node.objects.select_for_update(no_key=True).filter(pk=allocation.node_id).exists()
         names = {path: _take(allocation, path, make, inherit=inherit) for path in paths}
-        named = [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")]
-        items = [_item(name, path) for path, name in names.items()]
-        allocation.spec = allocation.spec | {"volume": named + items}
+        spec = allocation.workload
+        named = [item for item in spec.volumes if not item.unnamed]
+        items = [VolumeSpec("local", path, src=name, unnamed=True) for path, name in names.items()]
+        allocation.spec = allocation_document(replace(spec, volumes=(*named, *items)))
         Allocation.objects.filter(pk=allocation.pk).update(spec=allocation.spec)
     return names
-
-
-def _item(name: str, path: str) -> dict[str, Any]:
-    return {"type": "local", "src": name, "mount_destination": path, "read_only": False, "unnamed": True}
 
 
 def _ending(allocation: Allocation) -> Allocation | None:
@@ -99,7 +98,7 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
         pk__in=[row.deployment_key for row in rows], desired=states.Desired.RUN
     )
     running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
-    had = {item.get("src") for item in allocation.spec.get("volume", ()) if item.get("unnamed")}
+    had = {item.src for item in allocation.workload.volumes if item.unnamed}
     found = next((row for row in rows if row.name in had), None)
     if found is not None and found.deployment_key in running:
         raise Refusal(
@@ -149,7 +148,7 @@ def note_unused(allocation: Allocation) -> None:
         deployment_name=deployment.name,
         delete_wanted=False,
     ).exclude(deployment_key__in=running.values("pk"))
-    mounted = {item["mount_destination"] for item in allocation.spec.get("volume", ()) if item.get("unnamed")}
+    mounted = {item.mount_destination for item in allocation.workload.volumes if item.unnamed}
     for row in rows:
         name, person = name_parts(row.name)
         # Deployments that ran side by side have left several volumes for one path.

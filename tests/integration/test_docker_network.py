@@ -12,11 +12,12 @@ from typing import Any
 import pytest
 from docker import APIClient, DockerClient
 
+from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, site
 from tests.support.services import free_port
 from workers.allocation import reconciliation
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError, PortBinding, State
+from workers.executors.base import Cause, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import network
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules import container

@@ -75,7 +75,7 @@ def text(row: Allocation, stopped: Callable[[], bool] = lambda: False, **how: An
 
 def test_a_start_that_nobody_foresaw_failing_fails_with_its_reason(node: Node) -> None:
     row = submit(node, "task", "true").allocations.get()
-    Allocation.objects.filter(pk=row.pk).update(spec=row.spec | {"granted": {"cpu": "?"}})
+    Allocation.objects.filter(pk=row.pk).update(granted={"cpu": "?"})
     run.allocation_start(row.pk)
     row.refresh_from_db()
     assert (row.status, row.reason, row.lease_until) == ("failed", "start_failed", None)

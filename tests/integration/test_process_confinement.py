@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from deployments.rules.ports import PortBinding
 from tests.integration.process_site import Bench, process_bench
 from tests.support.require import require
-from workers.executors.base import Cause, ExecutorError, Mount, PortBinding
+from workers.executors.base import Cause, ExecutorError, Mount
 from workers.executors.process import ProcessExecutor
 from workers.executors.process.shim import start_ticks
 

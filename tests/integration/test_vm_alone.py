@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from deployments.outside import Command
+from deployments.rules.ports import PortBinding
 from tests.integration.process_site import MIB, Bench
 from tests.support import guest
 from tests.support.require import require
 from tests.support.services import wait_for
-from workers.executors.base import Cause, ExecutorError, Mount, PortBinding
+from workers.executors.base import Cause, ExecutorError, Mount
 from workers.executors.vm.alone import SandboxedVmExecutor, has_guests
 
 

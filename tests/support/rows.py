@@ -6,6 +6,8 @@ from typing import Any
 
 from django.db import transaction
 
+from deployments.ensemble.document import allocation_document
+from deployments.ensemble.model import AllocationSpec
 from deployments.models import Allocation, Deployment, Version
 from node.models import Node
 
@@ -17,10 +19,16 @@ def deployment_row(id: str, *, source: str = "", **values: Any) -> Deployment:  
         return Deployment.objects.create(id=id, version=version, **values)
 
 
+def spec_document(**members: Any) -> dict[str, Any]:
+    """Return the `spec` of an allocation that has only these members."""
+    return allocation_document(AllocationSpec(name="")) | members
+
+
 def instance_row(deployment: Deployment, node: Node, name: str = "here.hello", **values: Any) -> Allocation:
     """Store the first instance of the allocation `node.name`, of the deployment's wanted version."""
     ensemble_node, _, own = name.partition(".")
-    usual = {"type": "service", "executor": "process", "spec": {}, "dns_name": own}
+    usual = {"type": "service", "executor": "process", "dns_name": own}
+    values["spec"] = spec_document(**values.get("spec", {}))
     return Allocation.objects.create(
         id=f"{deployment.pk}_{name}",
         deployment=deployment,

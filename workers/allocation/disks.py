@@ -6,11 +6,9 @@ import logging
 from collections.abc import Mapping
 from functools import partial
 
-from deployments.ensemble.document import allocation_of
 from deployments.models import Allocation
 from deployments.rules.limits import furthest_over, over, why_it_ends
 from node.machine.rules.quantities import show_bytes
-from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import Node
 from workers.allocation.request import executor_of
@@ -26,8 +24,7 @@ def enforce_disk(allocation: Allocation, in_volumes: int = 0) -> int:
 
     `in_volumes` is the number of bytes by which it has made its volumes grow. Return the bytes that it still uses.
     """
-    reserved = Resources.parse(allocation.spec["granted"])
-    granted = most_of(allocation, allocation_of(allocation.name, allocation.spec), reserved).disk_bytes
+    granted = most_of(allocation).disk_bytes
     try:
         executor = executor_of(allocation)
         own = executor.disk_used_bytes(allocation.execution_id)
@@ -51,7 +48,7 @@ def relieve_disk(node: Node, used: Mapping[Allocation, int]) -> None:
 
     `used`: the bytes that each running allocation uses.
     """
-    reserved = {one: Resources.parse(one.spec["granted"]).disk_bytes for one in used}
+    reserved = {one: one.resources.disk_bytes for one in used}
     if not over(used, reserved):
         return  # reservations always fit, so this needs no look at the ledger
     view = ledger(node)

@@ -42,7 +42,7 @@ def kept_compare(node: Node, executor: Executor, there: Mapping[str, str], liste
 
 
 def _may_stay(allocation: Allocation) -> bool:
-    return bool(allocation.spec["execution"]["params"].get(KEEP) or allocation.held_bytes)
+    return bool(allocation.workload.execution.params.get(KEEP) or allocation.held_bytes)
 
 
 def _measure(allocation: Allocation, executor: Executor, execution_id: str) -> None:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from django.conf import settings
 
@@ -15,19 +13,18 @@ from deployments.allocation.services.lifecycle import (
     must_stop,
     renew,
 )
-from deployments.ensemble.document import allocation_of
+from deployments.ensemble.document import volume_document
+from deployments.ensemble.model import AllocationSpec
 from deployments.models import Allocation
 from deployments.rules.confinement import violations
 from deployments.version.selectors import ensemble_in
 from node.allowance.services import allowed_to, way_to
-from node.machine.rules.resources import Resources
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
     ExecutionRequest,
     Executor,
     ExecutorError,
-    PortBinding,
 )
 from workers.executors.registry import executors
 from workers.image.cleaning import full_for
@@ -56,12 +53,12 @@ def executor_of(allocation: Allocation) -> Executor:
 
 def request_of(allocation: Allocation, *, make_folders: bool = True) -> ExecutionRequest:
     """Return the request that tells the executor how to start the allocation, and make the folders of its volumes."""
-    spec = allocation_of(allocation.name, allocation.spec)
-    granted = Resources.parse(allocation.spec["granted"])
-    most = most_of(allocation, spec, granted)
+    spec = allocation.workload
+    granted = allocation.resources
+    most = most_of(allocation)
     scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
     allowances = allowed_to(allocation.node, allocation.owner)
-    _refuse_forbidden(allocation, spec.execution.params, allowances)
+    _refuse_forbidden(allocation, spec, allowances)
     last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
 
     def progress(text: str) -> None:
@@ -82,7 +79,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         return must_stop(allocation.pk)
 
     mounted = mounts(
-        [item for item in allocation.spec.get("volume", ()) if not item.get("unnamed")],
+        [volume_document(item) for item in spec.volumes if not item.unnamed],
         home=settings.DMS_HOME.root,
         owner_did=allocation.owner.did,
         allowances=allowances,
@@ -104,10 +101,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         ram_limit_bytes=most.ram_bytes,
         disk_limit_bytes=most.disk_bytes,
         gpus=tuple(gpu.document() for gpu in granted.gpus),
-        ports=tuple(
-            PortBinding(port["public"], port["private"], port["protocol"], port.get("address", ""))
-            for port in allocation.ports
-        ),
+        ports=allocation.bindings,
         mounts=mounted,
         # With the files that have filled its disk, it would end again at once.
         resumes=allocation.reason != Cause.DISK_LIMIT,
@@ -123,9 +117,9 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     )
 
 
-def _refuse_forbidden(allocation: Allocation, params: Mapping[str, Any], allowances: frozenset[str]) -> None:
+def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:
     """Check the allowances again at each start: one may have been withdrawn since the placement."""
-    volumes = allocation.spec.get("volume", ())
+    params, volumes = spec.execution.params, [volume_document(item) for item in spec.volumes]
     own = str(owner_folder(settings.DMS_HOME.root, allocation.owner.did))
     asked = partial(
         violations, params, volumes, allowances, path=f"allocations.{allocation.name}", owner_folder=own

@@ -113,8 +113,8 @@ class Sampler:
             "execution_id",
             "executor",
             "attempt",
-            "spec__granted__gpus",
-            "spec__granted__ram__size",
+            "granted__gpus",
+            "granted__ram__size",
         )
         return [
             Running(

@@ -156,7 +156,7 @@ def _start_claimed(allocation: Allocation) -> None:
 
 
 def _start(allocation: Allocation) -> Execution:
-    if allocation.spec.get("volume"):
+    if allocation.workload.volumes:
         SIZES.make_way(allocation)
     unnamed = UnnamedVolumes(allocation)
     request = replace(request_of(allocation), unnamed=unnamed)
@@ -356,7 +356,7 @@ def _finish(allocation: Allocation, ending: Ending, end: End = allocation_ended)
     try:
         if not end(allocation, ending):
             return  # the worker that has the claim now may still read from the execution
-        if on_worker_node() and allocation.spec.get("results"):
+        if on_worker_node() and allocation.workload.results:
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
         remove_unless_kept(allocation, executor_of(allocation))
     except ExecutorError as error:

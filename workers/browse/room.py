@@ -7,11 +7,9 @@ from typing import Final
 
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.document import allocation_of
 from deployments.models import Allocation
 from deployments.volume.selectors import disk_quota
 from node.machine.rules.quantities import show_bytes
-from node.machine.rules.resources import Resources
 from node.machine.services.ledger import ledger
 from node.models import Volume
 from node.selectors import onboarded
@@ -24,8 +22,7 @@ RAISE: Final = "delete files, or deploy it again with a larger resources.disk.si
 def room_in(allocation: Allocation) -> Room:
     """Return how many bytes an allocation may still write, by its disk limit and its last measured use."""
     allocation = Allocation.objects.select_related("node").get(pk=allocation.pk)  # with its long column
-    granted = Resources.parse(allocation.spec["granted"])
-    most = most_of(allocation, allocation_of(allocation.name, allocation.spec), granted).disk_bytes
+    most = most_of(allocation).disk_bytes
     sample = allocation.samples.filter(attempt=allocation.attempt).order_by("-at").first()
     left = max(0, most - ((sample.disk_used_bytes or 0) if sample else 0))
     return left, f"the disk limit of {allocation} leaves room for {show_bytes(left)}; {RAISE}"

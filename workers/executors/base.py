@@ -18,6 +18,7 @@ from typing import Any, Protocol
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
@@ -89,20 +90,6 @@ class Availability:
     platforms: list[str] | None = None
     # The resources that the executor cannot limit, although each allocation has a limit of it.
     unlimited: list[str] = field(default_factory=list)
-
-
-@dataclass(frozen=True, slots=True)
-class PortBinding:
-    """Forwards a port of the host to a port of the execution. `protocol` is tcp or udp.
-
-    `address` is the only host address on which the port listens. Empty means all addresses on which the node opens
-    ports.
-    """
-
-    public: int
-    private: int
-    protocol: str = "tcp"
-    address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

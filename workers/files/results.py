@@ -68,11 +68,11 @@ def keep_results(allocation: Allocation, executor: Executor, alive: Callable[[st
     Return False while the engine does not answer; no other error prevents the end of the attempt. `alive` is called
     about once a second, with the progress.
     """
-    if not allocation.spec.get("results"):
+    if not allocation.workload.results:
         return True
     ran = allocation.status == Allocation.Status.RUNNING
-    directory = allocation.spec["execution"]["params"].get("working_directory") or ""
-    paths = [posixpath.join(directory, path) for path in allocation.spec["results"]]
+    directory = allocation.workload.execution.params.get("working_directory") or ""
+    paths = [posixpath.join(directory, path) for path in allocation.workload.results]
     archive = attempt_folder(allocation, allocation.attempt) / RESULTS
     # Each claim has a file of its own: the holder before may only be paused.
     for unfinished in archive.parent.glob(f".{RESULTS}*"):

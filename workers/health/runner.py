@@ -22,7 +22,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
 from deployments.allocation.services.health import Checked, checked_on, health_note, specs_of
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.document import healthcheck_of
+from deployments.ensemble.model import HealthcheckSpec
 from deployments.secret.rules.masking import Covers
 from deployments.secret.services import covers_on
 from workers.executors.base import Cause, Executor, ExecutorError, State
@@ -141,12 +141,11 @@ class Runner:
         names = [key[0] for key in fresh]
         specs, covers = specs_of(names), covers_on(names)
         for key in fresh:
-            if (document := specs.get(key[0])) and rows[key].executor in self._executors:
-                self._watched[key] = self._begin(rows[key], document, now)
+            if (spec := specs.get(key[0])) and rows[key].executor in self._executors:
+                self._watched[key] = self._begin(rows[key], spec, now)
                 self._watched[key].covers = covers.get(key[0], Covers())
 
-    def _begin(self, row: Checked, document: Mapping[str, object], now: float) -> Watched:
-        spec = healthcheck_of(document)
+    def _begin(self, row: Checked, spec: HealthcheckSpec, now: float) -> Watched:
         plan = health.Plan.of(spec)
         age = max(0.0, (timezone.now() - row.started_at).total_seconds()) if row.started_at else 0.0
         begun = health.begin(plan, now - age, state=row.health, failures=row.failures)

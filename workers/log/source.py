@@ -13,7 +13,7 @@ from functools import partial
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.instances import earlier_instances, log_holder
-from deployments.ensemble.secrets import named_by
+from deployments.ensemble.secrets import secrets_of
 from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
 from deployments.logs.text import Piece, notice, rendered
@@ -63,7 +63,7 @@ class AllocationLogs:
             batches = self._of_site(allocation, query, stopped)
         else:
             batches = _batches(self._pieces(allocation, self._resolved(allocation, query), stopped))
-        if named_by(allocation.spec):
+        if secrets_of(allocation.workload):
             batches = shown(batches, partial(covers_of, allocation), exact=query.exact)
         return rendered(
             batches,

@@ -118,7 +118,7 @@ class Leases:
                     having[row.executor].kill(row.execution_id, Cause.KILLED, KILLED)
         until = time.monotonic() + LOOK_S
         # To copy results may take minutes, so that stays with the tasks.
-        for row in (row for row in left if not row.spec.get("results")):
+        for row in (row for row in left if not row.workload.results):
             if time.monotonic() < until:
                 with guarded("stopping", row.pk):
                     run.allocation_stop(row.pk)

@@ -19,7 +19,7 @@ from capabilities.key.rules.did import key_of
 from capabilities.key.rules.keys import KeyFault
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.secrets import filled, named_by
+from deployments.ensemble.secrets import filled, secrets_of
 from deployments.models import Allocation, Job
 from deployments.remote.services.routing import naming
 from deployments.rules.paths import ensemble_path
@@ -53,7 +53,7 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
 
     Raise Awaited if they cannot be had now, and ExecutorError if another try would not help.
     """
-    names, keys = named_by(allocation.spec), allocation.spec.get("keys") or ()
+    names, keys = secrets_of(allocation.workload), allocation.workload.keys
     if not names and not keys:
         return request
     try:
@@ -143,7 +143,7 @@ def give(pipe: str, allocation_id: str) -> None:
     )
     out, wanted = Pipe(f"{pipe}:out"), Heartbeat(f"{pipe}:wanted")
     try:
-        values = values_for(allocation, named_by(allocation.spec))
+        values = values_for(allocation, secrets_of(allocation.workload))
         out.put("d", sealed_values(values, key_of(allocation.node.identity.did)), wanted=wanted.there)
     except Refusal as refusal:
         said = {name: getattr(refusal, name) for name in ("code", "detail", "status", "hint")}

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 
+from deployments.ensemble.model import KeySpec
 from workers.executors.base import Archive, Inside
 
 SSH = "ssh"
@@ -21,19 +22,13 @@ PRIVATE_FOLDERS = frozenset({".ssh", ".gnupg"})
 Key = tuple[str, str, bytes]
 
 
-def copies_of(
-    keys: Iterable[Mapping[str, str]], values: Mapping[str, bytes]
-) -> tuple[tuple[str, Archive], ...]:
-    """Return what puts the keys into a container, from their documents and the values of secrets."""
+def copies_of(keys: Iterable[KeySpec], values: Mapping[str, bytes]) -> tuple[tuple[str, Archive], ...]:
+    """Return what puts the keys into a container, with the values of secrets."""
     found = [
-        (
-            str(key["type"]),
-            str(key.get("dest") or ""),
-            values[key["secret"]] if key.get("secret") else str(key.get("file") or "").encode(),
-        )
+        (key.type, key.dest, values[key.secret] if key.secret else key.file.encode())
         for key in keys
         # Earlier releases accepted the path of a file, which no node can read.
-        if key.get("secret") or len(str(key.get("file") or "").split()) > 1
+        if key.secret or len(key.file.split()) > 1
     ]
     return ((SSH, partial(_archive, found)),) if found else ()
 

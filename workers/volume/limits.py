@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from deployments.ensemble.model import LIMIT, AllocationSpec
+from deployments.ensemble.model import LIMIT
 from deployments.models import Allocation
 from deployments.rules.failures import disk_hint
 from deployments.rules.limits import ceiling
@@ -23,9 +23,9 @@ from workers.executors.base import Executor
 WARNED_AT: Final = (80, 95)
 
 
-def most_of(allocation: Allocation, spec: AllocationSpec, granted: Resources) -> Resources:
+def most_of(allocation: Allocation) -> Resources:
     """Return what the allocation may use. Only limits need the node's offer, so others cost no query."""
-    details = spec.resources.details
+    details, granted = allocation.workload.resources.details, allocation.resources
     if not any(LIMIT in part for part in details.values()):
         return granted
     return ceiling(details, granted, onboarded(allocation.node) or granted)
@@ -68,9 +68,4 @@ def fullest_place(allocation: Allocation, executor: Executor, own_bytes: int) ->
 
 def _destinations(allocation: Allocation) -> Mapping[str, str]:
     """Return where the allocation mounts its volumes, by their names."""
-    return {
-        str(item.get("src") or item.get("name") or "").rpartition("/")[2]: str(
-            item.get("mount_destination") or ""
-        )
-        for item in allocation.spec.get("volume") or ()
-    }
+    return {item.folder: item.mount_destination for item in allocation.workload.volumes}

@@ -166,7 +166,7 @@ SIZES = Sizes()
 
 def volume_awaited(allocation: Allocation) -> str:
     """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
-    names = [one.get("src") for one in allocation.spec.get("volume") or ()]
+    names = [one.src for one in allocation.workload.volumes]
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed):

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.document import healthcheck_of
 from deployments.ensemble.model import IMAGE, KEEP, HealthcheckSpec
 from deployments.ensemble.model import NONE as OFF
 
@@ -25,8 +26,6 @@ STARTING: Final = "starting"
 HEALTHY: Final = "healthy"
 UNHEALTHY: Final = "unhealthy"
 UNREADY: Final = frozenset({STARTING, UNHEALTHY})
-# The member of an allocation's spec with the check that its image brings. The worker writes it at each start.
-IMAGE_CHECK: Final = "image_healthcheck"
 EXCERPT: Final = 80
 STARTING_DIVISOR: Final = 10.0  # while starting, checks may take at most a tenth of the time
 _NS: Final = 1e9
@@ -57,15 +56,15 @@ class Plan:
         )
 
 
-def check_of(spec: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the check that counts for an allocation, from its stored `spec`: the ensemble's, or that of its image."""
-    own, image = spec.get("healthcheck") or {}, spec.get(IMAGE_CHECK)
+def check_of(own: Mapping[str, Any] | None, image: Mapping[str, Any] | None) -> HealthcheckSpec | None:
+    """Return the check that counts for an allocation, from the documents of the ensemble's and the image's."""
+    own = own or {}
     kind = own.get("type", IMAGE)
     if kind not in (IMAGE, OFF):
-        return dict(own)
+        return healthcheck_of(own)
     if kind == OFF or not image:
         return None
-    return dict(image) | {key: value for key, value in own.items() if key != "type"}
+    return healthcheck_of(dict(image) | {key: value for key, value in own.items() if key != "type"})
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
@@ -13,7 +13,7 @@ from django.utils import timezone
 
 from deployments.allocation.rules import health
 from deployments.allocation.services.recovery import group_goes_on
-from deployments.ensemble.model import KEEP
+from deployments.ensemble.model import KEEP, HealthcheckSpec
 from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
 from deployments.services.timeline import announce, record
 
@@ -49,9 +49,9 @@ class Checked:
     failures: int
 
 
-def first_health(spec: Mapping[str, Any]) -> dict[str, Any]:
+def first_health(check: HealthcheckSpec | None) -> dict[str, Any]:
     """Return the health fields of an attempt that has just been started."""
-    state = health.STARTING if health.check_of(spec) else health.NONE
+    state = health.STARTING if check else health.NONE
     return {"health": state, "health_detail": "", "health_failures": 0, "health_checked_at": None}
 
 
@@ -61,13 +61,12 @@ def checked_on(node_id: UUID) -> list[Checked]:
     return [Checked(*row) for row in rows.exclude(health=health.NONE).order_by().values_list(*FIELDS)]
 
 
-def specs_of(allocation_ids: Iterable[str]) -> dict[str, Mapping[str, Any]]:
+def specs_of(allocation_ids: Iterable[str]) -> dict[str, HealthcheckSpec]:
     """Return the health check of each allocation, by id. Leave out those without one."""
     rows = Allocation.objects.filter(pk__in=list(allocation_ids)).values_list(
-        "pk", "spec__healthcheck", f"spec__{health.IMAGE_CHECK}"
+        "pk", "spec__healthcheck", "image_check"
     )
-    specs = {pk: {"healthcheck": own, health.IMAGE_CHECK: image} for pk, own, image in rows}
-    return {pk: check for pk, spec in specs.items() if (check := health.check_of(spec))}
+    return {pk: check for pk, own, image in rows if (check := health.check_of(own, image))}
 
 
 def unwaited(deployment: Deployment) -> health.Unwaited:
@@ -79,16 +78,16 @@ def unwaited(deployment: Deployment) -> health.Unwaited:
             "health",
             "spec__depends_on",
             "spec__healthcheck",
-            f"spec__{health.IMAGE_CHECK}",
+            "image_check",
         )
     )
     needed = {name for row in rows for name in row[3] or ()}
     found = {
-        name: (state, health.check_of({"healthcheck": own, health.IMAGE_CHECK: image}) or {})
+        name: (state, health.check_of(own, image))
         for name, status, state, _, own, image in rows
         if name not in needed and status == Allocation.Status.RUNNING and state in health.UNREADY
     }
-    kept = frozenset(name for name, (_, check) in found.items() if check.get("on_unhealthy") == KEEP)
+    kept = frozenset(name for name, (_, check) in found.items() if check and check.on_unhealthy == KEEP)
     ill = frozenset(name for name in kept if found[name][0] == health.UNHEALTHY)
     return health.Unwaited(frozenset(found), kept, ill)
 

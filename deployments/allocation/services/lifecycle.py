@@ -19,7 +19,7 @@ from django.utils import timezone
 
 from capabilities.paging import under
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.health import IMAGE_CHECK
+from deployments.allocation.rules.health import check_of
 from deployments.allocation.services.health import first_health
 from deployments.allocation.services.recovery import (
     START,
@@ -34,7 +34,6 @@ from deployments.allocation.services.recovery import (
     recovers,
 )
 from deployments.allocation.services.uptime import settle_soon
-from deployments.ensemble.document import allocation_of
 from deployments.models import (
     DOCUMENTS,
     RESTARTING,
@@ -172,10 +171,8 @@ def allocation_started(
     counts for a task only if the ensemble asks for it. `notes` say what the node could not do as it was asked.
     `exposed` are the TCP ports that the image or the ensemble names.
     """
-    spec = {key: value for key, value in allocation.spec.items() if key != IMAGE_CHECK}
-    if image_check and (allocation.type == "service" or spec.get("healthcheck")):
-        spec[IMAGE_CHECK] = dict(image_check)
-    changes = {"spec": spec} if spec != allocation.spec else {}
+    own = allocation.spec.get("healthcheck")
+    brought = dict(image_check) if image_check and (allocation.type == "service" or own) else None
     with transaction.atomic():
         _lock(allocation.deployment_id)
         changed = (
@@ -194,8 +191,8 @@ def allocation_started(
                 up_at=None,
                 held_bytes=0,
                 notes="\n".join(notes),
-                **first_health(spec),
-                **changes,
+                image_check=brought,
+                **first_health(check_of(own, brought)),
             )
         )
         if not changed:
@@ -291,7 +288,7 @@ def _verdict(allocation: Allocation, ending: Ending) -> tuple[str, str, str]:
 
 
 def _may_complete(allocation: Allocation) -> bool:
-    return allocation.type == "task" or allocation_of(allocation.name, allocation.spec).may_complete
+    return allocation.type == "task" or allocation.workload.may_complete
 
 
 def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:

@@ -43,7 +43,7 @@ def claimant_for(owner_id: int, deployment_id: str, predecessors: Collection[str
     in_use = {
         key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), told)))
         for key, ram_bytes, told, granted in samples.values_list(
-            "allocation_id", "ram_used_bytes", "gpus", "allocation__spec__granted__gpus"
+            "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
         )
     }
     return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use))

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from capabilities.rules.product import DMS
 from deployments.engine.facts import Facts, Instance, Machine
-from deployments.ensemble.document import allocation_document
 from deployments.rules.failures import failed, failure_line
 from deployments.rules.reasons import Line, complete
 from deployments.rules.states import AllocationStatus, Desired, Status
@@ -39,7 +38,7 @@ def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ..
             cause=one.cause,
             detail=one.detail,
             exit_code=one.exit_code,
-            spec=allocation_document(wanted.spec) if (wanted := facts.version.get(one.name)) else None,
+            resources=wanted.spec.resources if (wanted := facts.version.get(one.name)) else None,
         )
         for one in instances
     )

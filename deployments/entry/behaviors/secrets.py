@@ -11,7 +11,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.engine.wishes import allocation_restart_ask
-from deployments.ensemble.secrets import named_by
+from deployments.ensemble.secrets import secrets_of
 from deployments.models import Allocation, Deployment, Part, Secret
 from deployments.rules import states
 from deployments.secret.messages import (
@@ -76,7 +76,7 @@ def _restart(call: Call, secret: Secret, users: list[Deployment]) -> tuple[list[
         known = usable_by(deployment.owner).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
         for row in running.select_related("deployment", "node"):
-            names = named_by(row.spec)
+            names = secrets_of(row.workload)
             if secret.pk not in {known[name].pk for name in names if name in known}:
                 continue
             what = f"{deployment.name}: {row}"
@@ -181,7 +181,7 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     found = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
     if found is None or not part.exists() or found.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
-    values = values_of(found.deployment.owner, named_by(found.spec))
+    values = values_of(found.deployment.owner, secrets_of(found.workload))
     secrets_given(found, values)
     sealed = sealed_values(values, key_of(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

@@ -10,7 +10,6 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.locks import PREFIX
 from deployments.models import Allocation
 from deployments.rules import states
-from node.machine.rules.resources import Resources
 from node.machine.services import ledger
 from node.machine.services.hardware import node_event
 from node.models import Node, PortReservation, Reservation
@@ -45,7 +44,7 @@ def leftovers_mend(node: Node, now: datetime) -> list[str]:
 
 
 def _count(node: Node, allocation: Allocation) -> None:
-    granted = Resources.parse(allocation.spec["granted"])
+    granted = allocation.resources
     with transaction.atomic():
         Reservation.objects.get_or_create(
             allocation_id=allocation.pk,

@@ -20,7 +20,6 @@ from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.rules.demand import LASTS
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at
@@ -73,15 +72,14 @@ def commit_placement(
                 name=name,
                 type=spec.type,
                 executor=spec.executor,
-                spec=allocation_document(spec)
-                | {"granted": (grant.resources if grant else needed(spec.resources)).document()},
+                spec=allocation_document(spec),
+                granted=(grant.resources if grant else needed(spec.resources)).document(),
+                lasts_s=limits.get(name) if grant else None,
                 level=depth[name],
                 awaited_to_end=spec.ready_when == COMPLETED,
                 dns_name=spec.dns_name,
                 ports=ports_given(ensemble.nodes[node_name], name, grant.ports) if grant else [],
             )
-            if grant and name in limits:
-                row.spec[LASTS] = limits[name]
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
 
@@ -113,8 +111,8 @@ def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:
     for row in rows:
         grant = granted[row.pk]
         row.ports = ports_given(ensemble_in(row.version_id).nodes[row.ensemble_node], row.name, grant.ports)
-        row.spec = row.spec | {"granted": grant.resources.document()}
-        Allocation.objects.filter(pk=row.pk).update(ports=row.ports, spec=row.spec)
+        row.granted = grant.resources.document()
+        Allocation.objects.filter(pk=row.pk).update(ports=row.ports, granted=row.granted)
 
 
 def promise_again(deployment: Deployment, rows: Sequence[Allocation], now: datetime) -> None:

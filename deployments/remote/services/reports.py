@@ -71,7 +71,7 @@ def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
         node_lost=row.node.lost_at is not None,
         wanted=row.desired in states.WANTED,
         given_back=row.desired_why if row.desired == Desired.RETIRE else "",
-        ports=tuple(port["public"] for port in row.ports),
+        ports=tuple(port.public for port in row.bindings),
         host=host,
     )
 

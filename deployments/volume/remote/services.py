@@ -15,6 +15,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, AllocationTombstone, Deployment, Part
 from deployments.rules import states
 from deployments.volume.remote.messages import StoredVolume
+from deployments.volume.services import is_named
 from node.machine.signals import freed
 from node.models import Node, Volume
 from node.pages.live import changed
@@ -40,8 +41,7 @@ def volumes_mounted_there(allocations: Collection[Allocation], now: datetime) ->
 
 
 def _names(allocation: Allocation) -> set[str]:
-    local = (one for one in allocation.spec.get("volume") or () if one.get("type") == "local")
-    return {src for one in local if (src := str(one.get("src") or "")) and "/" not in src}
+    return {one.src for one in allocation.workload.volumes if one.src and is_named(one)}
 
 
 def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetime, *, whole: bool) -> None:

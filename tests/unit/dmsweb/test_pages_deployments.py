@@ -253,7 +253,7 @@ def test_what_it_uses_is_on_its_page_and_not_for_strangers(people):
         deployment,
         people.node,
         status="running",
-        spec={"granted": {"cpu": {"cores": 0.5}, "ram": {"size": GIB}, "disk": {"size": GIB}}},
+        granted={"cpu": {"cores": 0.5}, "ram": {"size": GIB}, "disk": {"size": GIB}},
     )
     path = f"/deployments/{deployment.pk}/"
     assert "not measured yet" in people.client("bob").get(path).content.decode()

@@ -123,7 +123,7 @@ def job(spread: Spread) -> Deployment:
         tries=2,
     )
     granted = {"cpu": {"cores": 0.5}, "ram": {"size": GIB}, "disk": {"size": 2 * GIB}}
-    spread.deployment.allocations.filter(node__site="").update(spec={"granted": granted})
+    spread.deployment.allocations.filter(node__site="").update(granted=granted)
     spread.deployment.allocations.exclude(node__site="").delete()
     return Deployment.objects.get(pk=spread.deployment.pk)
 

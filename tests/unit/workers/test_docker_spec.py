@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount, PortBinding, State
+from deployments.rules.ports import PortBinding
+from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount, State
 from workers.executors.docker.gpu import gpu_options
 from workers.executors.docker.rules import container, state
 

@@ -6,6 +6,7 @@ import io
 import tarfile
 from collections.abc import Iterator
 
+from deployments.ensemble.model import KeySpec
 from workers.executors.base import Inside
 from workers.secret.keys import copies_of, home_of
 
@@ -19,10 +20,10 @@ def test_keys_lie_where_their_programs_look_and_only_their_user_reads_them() -> 
         return iter([there[path]]) if path in there else None
 
     keys = [
-        {"type": "ssh", "file": "ssh-rsa NEW me"},
-        {"type": "ssh", "file": "~/.ssh/id_rsa.pub"},  # a path, as earlier releases accepted it
-        {"type": "ssh", "secret": "KEY", "dest": "/home/ana/.ssh/id"},
-        {"type": "gpg", "secret": "KEY", "dest": "/opt/key"},
+        KeySpec("ssh", file="ssh-rsa NEW me"),
+        KeySpec("ssh", file="~/.ssh/id_rsa.pub"),  # a path, as earlier releases accepted it
+        KeySpec("ssh", secret="KEY", dest="/home/ana/.ssh/id"),
+        KeySpec("gpg", secret="KEY", dest="/opt/key"),
     ]
     ((_, archive),) = copies_of(keys, {"KEY": b"private"})
     with tarfile.open(fileobj=io.BytesIO(b"".join(archive(Inside((7, 8), read))))) as found:

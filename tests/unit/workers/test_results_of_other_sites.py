@@ -23,6 +23,7 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.actors.rules.envelope import Envelope
 from tests.support.archives import archive_of
+from tests.support.rows import spec_document
 from tests.unit.workers.test_of_other_sites import Provider, here, row, there
 from workers.log import retention, storage
 from workers.log.storage import RESULTS, attempt_folder
@@ -45,7 +46,12 @@ def archive_with(content: bytes) -> bytes:
 def ended(row: Allocation, there: Provider) -> Allocation:
     """The second attempt of an allocation has ended on the other site, and has left the file `out`."""
     offer(there, archive_with(b"learned"))
-    row.spec, row.status, row.attempt, row.ended_at = {"results": ["out"]}, "failed", 2, timezone.now()
+    row.spec, row.status, row.attempt, row.ended_at = (
+        spec_document(results=["out"]),
+        "failed",
+        2,
+        timezone.now(),
+    )
     row.save()
     return row
 

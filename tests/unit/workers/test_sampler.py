@@ -94,9 +94,7 @@ def test_the_gpus_that_it_holds(monkeypatch: pytest.MonkeyPatch) -> None:
     """Against a stand-in for NVML: no GPU exists on a test machine."""
     node = world.make_node()
     allocation = running(node)
-    spec = allocation.spec
-    spec["granted"]["gpus"] = [HELD.document()]
-    Allocation.objects.update(spec=spec)
+    Allocation.objects.update(granted=allocation.granted | {"gpus": [HELD.document()]})
     monkeypatch.setattr(samples, "look", lambda: look(Working()))
     samples.Sampler(node, {"process": Counting()}).turn()  # type: ignore[dict-item]
     (gpu,) = AllocationSample.objects.get().gpus

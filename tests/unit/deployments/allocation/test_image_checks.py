@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from deployments.allocation.rules.health import IMAGE_CHECK, check_of
+from deployments.allocation.rules.health import check_of
 from deployments.allocation.services.health import checked_on, health_note, specs_of
 from deployments.allocation.services.lifecycle import allocation_started
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import healthcheck_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from tests.unit.deployments import world
@@ -30,8 +31,9 @@ CHECK = {"type": "command", "exec": ["true"], "interval": 5, "on_unhealthy": "ke
     ],
 )
 def test_which_check_counts(own: dict[str, Any] | None, expected: dict[str, Any] | None) -> None:
-    assert check_of({"healthcheck": own, IMAGE_CHECK: CHECK}) == expected
-    assert check_of({"healthcheck": own}) == (expected if own and own["type"] == "tcp" else None)
+    check = healthcheck_of(expected) if expected else None
+    assert check_of(own, CHECK) == check
+    assert check_of(own, None) == (check if own and own["type"] == "tcp" else None)
 
 
 def begun(**tree: Any) -> Deployment:
@@ -60,7 +62,7 @@ def test_dependents_and_running_wait_for_the_check_of_an_image() -> None:
     deployment = begun(db=world.allocation("service"), web=world.allocation("service", depends_on=["db"]))
     start(deployment, "db", CHECK)
     row = deployment.allocations.get(name="db")
-    assert (row.health, specs_of([row.pk])) == ("starting", {row.pk: CHECK})
+    assert (row.health, specs_of([row.pk])) == ("starting", {row.pk: healthcheck_of(CHECK)})
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     # Unhealthy is not the end of it, but what depends on it goes on waiting.
     assert tell(deployment, "db", "unhealthy") == states.PROVISIONING

@@ -82,7 +82,7 @@ def test_start_is_a_deployment_of_one_allocation(place: Place) -> None:
     assert allocation.pk == answer["AllocationID"]
     assert (allocation.type, allocation.executor) == ("service", "docker")
     assert allocation.spec["execution"]["params"]["image"] == START["Image"]
-    assert allocation.spec["granted"]["cpu"]["cores"] == 0.25
+    assert allocation.granted["cpu"]["cores"] == 0.25
     assert allocation.ports == [{"public": 20_080, "private": 80, "protocol": "tcp"}]
     assert AuditEntry.objects.filter(path="/dms/node/container/start", outcome="allowed").count() == 1
 

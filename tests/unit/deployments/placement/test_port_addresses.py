@@ -19,10 +19,11 @@ from deployments.ensemble.binding import read_binding, written
 from deployments.ensemble.document import node_document
 from deployments.ensemble.manifest import allocation_manifest
 from deployments.ensemble.parts import addresses_of
+from deployments.rules.ports import PortBinding
 from deployments.translate import translate
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
-from workers.executors.base import ExecutionRequest, PortBinding
+from workers.executors.base import ExecutionRequest
 from workers.executors.docker.rules.container import Surroundings, container
 
 DOCKER = {"type": "docker", "image": "alpine:3"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from capabilities.rules.refusal import Reason
+from deployments.ensemble.model import ResourceSpec
 from deployments.rules.failures import CAUSES, failure_line
 from deployments.rules.reasons import MEMBERS, line, not_placed, sentence, shortage, too_late
 from workers.executors.base import Cause
@@ -60,8 +61,8 @@ def test_every_cause_has_its_hint(cause: str) -> None:
 
 
 def test_a_limit_is_named_with_its_size() -> None:
-    spec = {"resources": {"ram": {"size": 64 << 20}}}
-    made = failure_line(subject="here.one", peer="box", deployment="d", cause="oom_killed", spec=spec)
+    needs = ResourceSpec(ram_bytes=64 << 20)
+    made = failure_line(subject="here.one", peer="box", deployment="d", cause="oom_killed", resources=needs)
     assert made["available"] == "a limit of 64 MiB"
     assert "allocations.one.resources.ram.size" in made["hint"]
     assert (

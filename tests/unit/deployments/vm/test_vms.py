@@ -47,7 +47,7 @@ def test_a_machine_is_started_listed_and_stopped(db: None, monkeypatch: pytest.M
     allocation = Allocation.objects.get(pk=started["AllocationID"])
     assert (allocation.executor, allocation.name) == ("vm", "tiny")
     assert allocation.spec["execution"]["params"]["image"] == "/k/disk.raw"
-    assert allocation.spec["granted"]["ram"]["size"] == 512 << 20
+    assert allocation.granted["ram"]["size"] == 512 << 20
     assert (
         allocation.ports[0] | {"public": 20_022, "private": 22, "address": "127.0.0.1"} == allocation.ports[0]
     )
