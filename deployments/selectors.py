@@ -150,10 +150,10 @@ def exec_sessions_visible_to(identity: Identity) -> QuerySet[ExecSession]:
 def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
     """Return a deployment by its id, the first 8 or more characters of the id, its name, or `owner/name`.
 
-    `capabilities.people.naming` says whose a name means. Of theirs, it is the one that is `serving`, else the newest
-    one. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the two cases look
-    the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior, raise
-    `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
+    `capabilities.people.naming` says whose a name means. Of theirs, it is the one that is `serving`, else the
+    `last_in_charge`. Raise Refusal `not_found` if the deployment does not exist or the identity may not see it: the
+    two cases look the same. Raise `ambiguous` if it is not clear which one is meant. With `to`, the path of a behavior,
+    raise `not_authorized` if somebody shares the deployment with the identity, and that does not include this path.
     """
     found = _find(identity, key)
     if found is None:
@@ -189,8 +189,15 @@ def serving(unfinished: Iterable[Deployment]) -> list[Deployment]:
 
 
 def last_in_charge(newest_first: QuerySet[Deployment]) -> Deployment | None:
-    """Return the newest of some deployments of one name. One that still names predecessors never took over."""
-    return newest_first.filter(predecessors=[]).first() or newest_first.first()
+    """Return the one that was submitted or started last. One that still names predecessors never took over."""
+    rows = newest_first.filter(predecessors=[])
+    if (newest := rows.first()) is None:
+        return newest_first.first()
+    later = DeploymentEvent.objects.filter(
+        kind="start", at__gt=newest.created_at, deployment__in=rows.values("pk")
+    )
+    started = later.select_related("deployment").last()
+    return started.deployment if started else newest
 
 
 def _id_begins(key: str) -> Q:

@@ -98,7 +98,9 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
         pk__in=[row.deployment_key for row in rows], desired=states.Desired.RUN
     )
     running = set(holders.filter(status__in=states.UNFINISHED).values_list("pk", flat=True))
-    had = {item.src for item in allocation.workload.volumes if item.unnamed}
+    # A replaced deployment that starts again has new instances, which must not begin with empty volumes.
+    instances = deployment.instances.filter(name=allocation.name)
+    had = {item.src for one in instances for item in one.workload.volumes if item.unnamed}
     found = next((row for row in rows if row.name in had), None)
     if found is not None and found.deployment_key in running:
         raise Refusal(

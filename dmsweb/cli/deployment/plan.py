@@ -89,7 +89,7 @@ def _next_step(session: Session, deployment: str) -> None:
         answer = session.call("/dms/node/deployment/status", {"ID": deployment, "IncludePlan": True})
     except Refusal as refusal:
         if refusal.code == "not_found" and os.path.isfile(deployment):  # noqa: PTH113  # Path raises for long names
-            refusal.hint = f"for a file, write {DMS} plan -f {shlex.quote(deployment)}"
+            raise click.UsageError(f"for a file, write {DMS} plan -f {shlex.quote(deployment)}") from None
         raise
 
     def people(out: Output) -> None:

@@ -18,6 +18,7 @@ from deployments.quota.services import quota_set
 from deployments.rules import states
 from deployments.selectors import deployment_get
 from deployments.services.succession import succession_of
+from deployments.volume.unnamed import unnamed_take
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
 from node.models import KeptContainer, Node, Reservation
@@ -271,6 +272,26 @@ def test_the_old_one_comes_back_with_its_publication_if_the_new_one_cannot_start
     shop.ask("start", ID=old.pk[:8])
     assert up(old).allocations.get().ports == new.allocations.get().ports
     assert (shop.meant, WebAddress.objects.get().deployment, shop.words(new)) == (old, old, "")
+    shop.ask("shutdown", ID="shop")
+    assert down(old) == shop.meant
+
+
+def test_the_old_one_never_begins_with_an_empty_volume_beside_its_successor(shop: Shop) -> None:
+    def version(**asked: Any) -> Deployment:
+        tree = world.ensemble({"db": world.allocation("service")})
+        return step(world.submit(shop.node, shop.owner, tree, name="shop", **asked))
+
+    def volume_of(row: Deployment) -> str:
+        return unnamed_take(row.allocations.get(), ["/data"], str)["/data"]
+
+    old = up(version())
+    first = volume_of(old)
+    new = prepared(version(replace_same=True))
+    down(old)
+    assert volume_of(up(new)) == first
+    shop.ask("start", ID=old.pk)
+    with pytest.raises(Refusal, match="has its volume"):
+        volume_of(step(old))
 
 
 def test_the_answer_warns_that_the_new_version_will_be_public(shop: Shop, old: Deployment) -> None:
