@@ -181,6 +181,14 @@ def networks_of(rig: Rig, client: DockerClient) -> list[str]:
     return sorted(str(one.name) for one in client.networks.list(filters={"label": [f"dms.node={rig.node}"]}))
 
 
+def test_a_later_instance_lends_its_network(rig: Rig) -> None:
+    vpn, app = (f"{rig.deployment}_node.{name}~2" for name in ("vpn", "app"))
+    lender = rig.start("sleep", "600", allocation_id=vpn, dns_name="vpn")
+    shown = rig.start("hostname", "-i", allocation_id=app, params={"network_mode": "service:vpn"})
+    assert rig.ended(shown).exit_code == 0
+    assert rig.docker.inspect(lender).priv_addr in rig.text(shown)
+
+
 def network_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> str:
     """Return the name of the network in which the execution's container is."""
     (found,) = client.containers.list(filters={"label": f"dms.execution={request.execution_id}"})

@@ -229,8 +229,11 @@ class Launch:
             return self._own_network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
-        marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.allocation={other}"]
-        found = self._engine.client().containers(filters={"label": marks, "status": "running"})
+        marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
+        running = self._engine.client().containers(filters={"label": marks, "status": "running"})
+        found = [
+            one for one in running if one["Labels"].get(f"{LABEL}.allocation", "").partition("~")[0] == other
+        ]
         if not found:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
         return f"{provision.OF_CONTAINER}{found[0]['Id']}"
