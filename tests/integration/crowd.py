@@ -43,6 +43,31 @@ def shut_down_and_advance(deployment: str) -> None:
     deployment_advance(deployment)
 
 
+def take_over_together(node: Any, owner: Any, service: dict[str, Any]) -> None:
+    """Let two successors stop their predecessors at once. The older one is a predecessor of the newer one."""
+    from django.utils import timezone
+
+    from deployments.engine.advance import deployment_advance
+    from deployments.models import Allocation, Deployment
+    from tests.unit.deployments import world
+
+    keys: list[str] = []
+    for _ in range(3):
+        made = world.submit(node, owner, world.ensemble({"one": service}))
+        Deployment.objects.filter(pk=made.pk).update(predecessors=keys)
+        deployment_advance(made.pk)
+        keys.append(made.pk)
+    Allocation.objects.filter(deployment__in=keys[1:]).update(prepared_at=timezone.now())
+    in_threads([partial(deployment_advance, key) for key in keys[1:]])
+    assert (
+        list(Deployment.objects.filter(pk__in=keys, desired="run").values_list("pk", flat=True)) == keys[2:]
+    )
+    for key in reversed(keys):
+        shut_down_and_advance(key)
+        world.ended(Allocation.objects.get(deployment=key), "stopped", None)
+        assert deployment_advance(key) == "Completed"
+
+
 def main(rounds: int) -> None:
     """Start, stop while starting, and end, each in a crowd."""
     from deployments.engine.advance import deployment_advance
@@ -59,6 +84,7 @@ def main(rounds: int) -> None:
     small = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
     one = world.allocation("service", resources=small)
     for number in range(rounds):
+        take_over_together(node, owner, one)
         tree = world.ensemble({f"a{index}": one for index in range(ALLOCATIONS)})
         deployment = world.submit(node, owner, tree).pk
         deployment_advance(deployment)

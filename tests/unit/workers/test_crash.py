@@ -24,6 +24,7 @@ from tests.unit.workers.crash.life import Life
 from tests.unit.workers.crash.points import given_time, in_memory
 from tests.unit.workers.crash.shapes import part
 from tests.unit.workers.crash.site import Site
+from workers.allocation import reconciliation
 from workers.allocation import services as run
 from workers.executors import registry
 
@@ -35,7 +36,7 @@ SEED = int(os.environ.get("DMS_CRASH_SEED", "0"))
 STEPS = 40
 KINDS = {
     *("a commit", "a write", "a wake-up", "a network made", "a creation", "a start", "a stop", "a kill"),
-    *("a removal", "a network removed", "log kept", "files removed", "a refused write"),
+    *("a removal", "a network removed", "log kept", "files removed", "a refused write", "a preparation"),
 }
 
 
@@ -55,6 +56,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         monkeypatch.setattr(live, "changed", lambda *_: None)
         monkeypatch.setattr("node.wake.current_app.send_task", lambda task, args, **_: made.send(task, *args))
         monkeypatch.setattr(run, "keep_logs", lambda _: happened("log kept"))
+        monkeypatch.setattr(reconciliation, "keep_logs", lambda _: happened("log kept"))
         monkeypatch.setattr(OUTSIDE, "probe", None)
         monkeypatch.setitem(registry._made, (os.getpid(), made.node.identity.did), {"docker": made.engine})
         logging.getLogger().addHandler(made.swallowed)

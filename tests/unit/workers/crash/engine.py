@@ -65,8 +65,17 @@ class FakeEngine:
             self.meanwhile.pop()()
 
     def prepare(self, request: ExecutionRequest) -> None:
-        """Need only an engine that answers."""
+        """Get the image, which may fail."""
         self._call()
+        self._refuse(request)
+        self._happened("a preparation")
+        self._under_way()
+
+    def _refuse(self, request: ExecutionRequest) -> None:
+        if self.machine.refusals:
+            cause = self.machine.refusals.pop()
+            self._refused(request.deployment_id)
+            raise ExecutorError(cause, "as the test wants it", transient=cause is Cause.ENGINE_UNREACHABLE)
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start, or adopt."""
@@ -76,11 +85,7 @@ class FakeEngine:
             self.machine.networks.add(request.deployment_id)
             self._happened("a network made")
         if key not in self.machine.executions:
-            if self.machine.refusals:
-                cause = self.machine.refusals.pop()
-                self._refused(request.deployment_id)
-                transient = cause is Cause.ENGINE_UNREACHABLE
-                raise ExecutorError(cause, "as the test wants it", transient=transient)
+            self._refuse(request)
             self.machine.executions[key] = Execution(
                 key, request.allocation_id, request.deployment_id, State.STARTING
             )

@@ -10,7 +10,8 @@ from contextlib import suppress
 from django.db import OperationalError
 
 from deployments.allocation.services.health import checked_on
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
 from tests.unit.workers.crash.points import REFUSED
 from tests.unit.workers.crash.shapes import ENDS, SHAPES
 from tests.unit.workers.crash.site import Point, Site
@@ -21,6 +22,8 @@ REFUSED_SHARE = 0.3
 # What happens, and how often.
 WEIGHTS = {
     "submit": 8,
+    "replace": 8,
+    "guest_hours": 4,
     "message": 44,
     "message_doubled": 4,
     "message_lost": 2,
@@ -66,8 +69,20 @@ class Life:
         self._messages()
         self.happens("health: False", lambda: site.answer(0, good=False))
         self._messages()
+        site.wait(2)
+        self.happens("sweep", site.sweep)
         self.happens("compare", site.compare)
-        self.happens("cancel", lambda: site.cancel(site.told.deployments[0]))
+        self.happens("health: True", lambda: site.answer(0, good=True))
+        self.happens("replace", lambda: site.replace(Deployment.objects.get(), SHAPES["one for one"]()))
+        self._messages()
+        self.happens("health: True", lambda: site.answer(0, good=True))
+        for welcome in (False, True):
+            site.guests(welcome=welcome)
+            site.wait(61)
+            self.happens(f"guests are welcome: {welcome}", site.sweep)
+            self._messages()
+        assert Allocation.objects.filter(replaces__isnull=False, status="running").count() == 2
+        self.happens("cancel", lambda: site.cancel(site.told.deployments[1]))
         self._messages()
         self.happens("sweep", site.sweep)
         self._messages()
@@ -166,6 +181,22 @@ class Life:
         shape = self.chance.choice(sorted(SHAPES))
         tree = SHAPES[shape]()
         self.happens(f"submit: {shape}", lambda: self.site.submit(tree, queue=True))
+
+    def replace(self) -> None:
+        """Somebody deploys a new version of the one deployment of a name that runs."""
+        unfinished = list(Deployment.objects.filter(status__in=states.UNFINISHED).order_by("created_at"))
+        names = Counter(row.name for row in unfinished)
+        found = [row for row in unfinished if row.launched and names[row.name] == 1]
+        found = [row for row in found if row.pk not in self.site.told.replaces.values()]
+        if found and len(unfinished) <= DEPLOYMENTS_MAX:
+            old, shape = self.chance.choice(found), self.chance.choice(sorted(SHAPES))
+            self.happens(f"replace {old.pk[:6]}: {shape}", lambda: self.site.replace(old, SHAPES[shape]()))
+
+    def guest_hours(self) -> None:
+        """The owners take the node back, or give it free again."""
+        welcome = self.chance.random() < 0.5
+        self.told.append(f"guests are welcome: {welcome}")
+        self.site.guests(welcome=welcome)
 
     def message(self, *, doubled: bool = False) -> None:
         """The worker takes a message."""

@@ -6,7 +6,7 @@ import copy
 import json
 import logging
 import threading
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -30,6 +30,7 @@ from deployments.engine.freed_resources import RESOURCES_FREED, resources_freed
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE, stop_ask
+from node.capability.rules.preferences import GUEST_HOURS, read
 from node.machine.services import ledger
 from node.models import Node
 from node.workers.claims import resign
@@ -42,6 +43,8 @@ from workers.executors.base import Cause, ExecutorError, State
 
 ENDED = "the engine's event"
 QUIET_TURNS = 40
+# No life lasts until then.
+LATE_HOURS = {"zone": "UTC", "open": [{"from": "23:58", "to": "23:59"}]}
 Message = tuple[str, tuple[Any, ...]]
 
 
@@ -56,6 +59,7 @@ class Told:
     story: dict[str, frozenset[str]] = field(default_factory=lambda: defaultdict(frozenset))
     stopped: set[str] = field(default_factory=set)
     restarted: dict[str, int] = field(default_factory=dict)
+    replaces: dict[str, str] = field(default_factory=dict)
 
     def copy(self) -> Told:
         """Return it as it is now."""
@@ -132,6 +136,22 @@ class Site:
         """A person deploys something, and is told that it is accepted."""
         made = world.submit(self.node, self.owner, tree, deadline_s=80_000, **asked)
         self.told.deployments.append(made.pk)
+        if Node.objects.filter(preferences__has_key=GUEST_HOURS).exists():
+            self.tell(made.pk, "fault")
+
+    def replace(self, old: Deployment, tree: dict[str, Any]) -> None:
+        """A person deploys a new version of what runs."""
+        self.tell(old.pk, "cancel")
+        self.submit(tree, name=old.name, replace_same=True, queue=True)
+        self.told.replaces[self.told.deployments[-1]] = old.pk
+
+    def guests(self, *, welcome: bool) -> None:
+        """The hours of guests begin or end. Everybody is one, so everything gets a new instance afterwards."""
+        if not welcome:
+            for key in self.told.deployments:
+                self.tell(key, "fault")
+        preferences = {} if welcome else read({GUEST_HOURS: LATE_HOURS})[0]
+        Node.objects.exclude(preferences=preferences).update(preferences=preferences)
 
     def deliver(self, place: int, *, doubled: bool = False) -> None:
         """The worker takes a message; doubled: the broker keeps it and gives it once more."""
@@ -164,6 +184,7 @@ class Site:
 
     def sweep(self) -> None:
         """The worker takes up what waits."""
+        self.node.refresh_from_db(fields=["preferences"])
         reconciliation.take_up(self.node)
 
     def compare(self) -> None:
@@ -189,6 +210,10 @@ class Site:
             # That starts the whole deployment again.
             self.told.cancelled.discard(row.deployment_id)
             self.told.stopped -= {key for key in self.told.stopped if key.startswith(row.deployment_id)}
+            pairs = self.told.replaces.items()
+            self.told.replaces = {new: old for new, old in pairs if row.deployment_id not in (new, old)}
+        elif verb != "stop" and row.status in states.ALLOCATION_TERMINAL:
+            self.told.stopped.discard(row.pk)
         try:
             ask(row, actor="", name="alice")
         except Refusal:
@@ -275,7 +300,7 @@ class Site:
         parts: dict[str, list[object]] = {}
         for key, *rest in self.memory.rows(
             "SELECT id, status, desired, failure = '', delete_wanted, min(attempt, 3), queued_at IS NULL,"
-            " reason = '' FROM deployments_deployment"
+            " reason = '', predecessors = '[]' FROM deployments_deployment"
         ):
             parts[key] = [
                 rest,
@@ -313,21 +338,19 @@ class Site:
         for key, status in now.items():
             before = self.statuses.get(key, status)
             arrows = states.ARROWS if before in states.ARROWS else states.ALLOCATION_ARROWS
-            way = [before, status]
-            if status not in arrows[before] and before in states.ARROWS:
-                way = [before, *self._last_two(key)]
+            way = self._timeline(key) if status != before and before in states.ARROWS else [before, status]
             follows = way[-1] == status and all(to in arrows[of] for of, to in pairwise(way))
             if status != before and not follows:
                 self.swallowed.texts.append(f"{key}: no arrow from {before} to {status}")
         self.statuses = now
 
-    def _last_two(self, key: str) -> list[str]:
-        """Return the last two statuses that the timeline of a deployment names."""
+    def _timeline(self, key: str) -> list[str]:
+        """Return the statuses that the timeline of a deployment names."""
         query = (
             "SELECT data ->> 'to' FROM deployments_deploymentevent"
-            " WHERE deployment_id = ? AND kind = 'status' ORDER BY id DESC LIMIT 2"
+            " WHERE deployment_id = ? AND kind = 'status' ORDER BY id"
         )
-        return [str(status) for (status,) in reversed(self.memory.rows(query, key))]
+        return [str(status) for (status,) in self.memory.rows(query, key)]
 
     def _statuses(self) -> dict[str, str]:
         query = "SELECT id, status FROM deployments_deployment UNION SELECT id, status FROM deployments_allocation"
@@ -338,8 +361,9 @@ class Site:
         assert not self.swallowed.texts, "\n".join(self.swallowed.texts)
         alive: dict[str, list[str]] = defaultdict(list)
         for found in self.engine.machine.alive():
-            alive[found.allocation_id].append(found.execution_id)
+            alive[found.allocation_id.partition("~")[0]].append(found.execution_id)
         assert all(len(keys) == 1 for keys in alive.values()), f"two live executions: {dict(alive)}"
+        self._succession_holds()
         present = {key for (key,) in self.memory.rows("SELECT id FROM deployments_deployment")}
         lost = set(self.told.deployments) - self.told.deleting - present
         assert not lost, f"acknowledged and lost: {lost}"
@@ -354,13 +378,18 @@ class Site:
         for key, port in self.memory.rows("SELECT allocation_id, port FROM node_portreservation"):
             held[key].add(port)
         going_on = set()
+        counted: Counter[str] = Counter()  # a later instance continues the count
         for key, status, number, execution, ports in self.memory.rows(
-            "SELECT id, status, attempt, execution_id, ports FROM deployments_allocation"
+            "SELECT id, status, attempt, execution_id, ports FROM deployments_allocation ORDER BY round"
         ):
             of = attempts.pop(key, [])
-            assert [one[0] for one in of] == list(range(1, number + 1)), f"{key}: attempts {of}, at {number}"
+            name = key.partition("~")[0]
+            before, counted[name] = counted[name], number
+            assert [one[0] for one in of] == list(range(before + 1, number + 1)), (
+                f"{key}: attempts {of}, at {number}"
+            )
             unfinished = status not in states.ALLOCATION_TERMINAL
-            assert [one[0] for one in of if one[2]] == ([number] if unfinished and number else []), (
+            assert [one[0] for one in of if one[2]] == ([number] if unfinished and execution else []), (
                 key,
                 status,
                 of,
@@ -378,6 +407,18 @@ class Site:
         assert set(lines) == going_on, f"ledger {lines}, going on {going_on}"
         assert {key for key, ports in held.items() if ports} <= going_on, f"ports of what has ended: {held}"
 
+    def _succession_holds(self) -> None:
+        """A version is stopped only for a successor that is prepared, and that starts only after its end."""
+        running = {one.deployment_id for one in self.engine.machine.alive()}
+        query = "SELECT id FROM deployments_deployment WHERE desired = 'stop' AND failure = ''"
+        stopped = {key for (key,) in self.memory.rows(query)} - self.told.cancelled
+        for new, old in self.told.replaces.items():
+            assert not {new, old} <= running, f"{new} runs beside {old}"
+            if old in stopped and new not in self.told.deleting:
+                query = "SELECT prepared_at FROM deployments_allocation WHERE deployment_id = ? AND instr(id, '~') = 0"
+                prepared = [at for (at,) in self.memory.rows(query, new)]
+                assert prepared and all(prepared), f"{old} is stopped for nothing"
+
     def settles(self, known: set[str]) -> None:
         """Let sweeps, comparisons and time do what they do until nothing changes, and see that all is well then.
 
@@ -386,6 +427,7 @@ class Site:
         """
         self.engine.machine.away = False
         self.engine.machine.refusals.clear()
+        self.guests(welcome=True)
         self.broker.clear()
         met: set[str] = set()
         for _ in range(QUIET_TURNS):
@@ -425,10 +467,10 @@ class Site:
             else:
                 unfinished.add(row.pk)
                 assert row.pk not in self.told.cancelled and not row.stopping, where
-                assert row.status == states.RUNNING or row.queued_at is not None, where
-                assert row.status == states.RUNNING or self.memory.rows("SELECT 1 FROM node_reservation"), (
-                    where
-                )
+                assert row.status in (states.RUNNING, states.UPDATING) or row.queued_at is not None, where
+                # Only the large task can take the room that another deployment waits for.
+                large = self.memory.rows("SELECT 1 FROM node_reservation WHERE cpu_centicores > 100")
+                assert row.status == states.RUNNING or large, where
                 assert bool(going_on) == (row.status == states.RUNNING), where
                 assert all(one.status == "running" for one in going_on), where
                 wanted |= {one.execution_id for one in going_on}
