@@ -220,7 +220,7 @@ class Facts:
     queued: bool = False
     queue_until: datetime | None = None
 
-    forbidden: str = ""  # why its owner may no longer deploy
+    forbidden: str = ""  # why it may not be launched: its owner may no longer deploy, say
     stalled: str = ""  # why it counts as stuck since a restart of this site
     setbacks: int = 0  # the rounds of this launch that a provider has ended
     unwaited: Unwaited = Unwaited()

@@ -5,7 +5,7 @@ Each start of an instance leads here, so the usual case costs one query. The oth
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
@@ -32,6 +32,7 @@ from deployments.rules.states import (
     PartState,
     Status,
 )
+from deployments.rules.versions import Wanted
 from deployments.services.deadlines import not_restored, restarts
 from deployments.services.timeline import begun_at
 from deployments.version.selectors import wanted_in
@@ -56,7 +57,8 @@ COLUMNS: Final = (
 
 def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> Facts:
     """Return the facts of a deployment. `bidding` is what this transaction has learned of its bids."""
-    instances = tuple(_instances(deployment, now))
+    version, unreadable = _version(deployment)
+    instances = tuple(_instances(deployment, version, now))
     # A first round that has placed something here has left no part without instances.
     may_have_parts = deployment.attempt > bool(instances) or any(one.site for one in instances)
     parts = _parts(deployment, now) if may_have_parts and not deployment.site else {}
@@ -64,7 +66,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         id=deployment.pk,
         desired=Desired(deployment.desired),
         failure=deployment.failure,
-        version=wanted_in(deployment.version_id),
+        version=version,
         instances=instances,
         parts=parts,
         job=_job(deployment) if deployment.site else None,
@@ -82,7 +84,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         queue_wanted=deployment.queue_wanted,
         queued=deployment.queued_at is not None,
         queue_until=deployment.queue_until,
-        forbidden=right_lost(deployment),
+        forbidden=unreadable or right_lost(deployment),
         stalled=not_restored(deployment, now),
         unwaited=unwaited(deployment) if any(map(_unready, instances)) else Unwaited(),
         trouble=Trouble(*trouble_of(deployment)) if any(map(_troubled, instances)) else Trouble(),
@@ -98,7 +100,17 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
     return _with_round(deployment, facts) if deployment.attempt and placing else facts
 
 
-def _instances(deployment: Deployment, now: datetime) -> Iterator[Instance]:
+def _version(deployment: Deployment) -> tuple[Mapping[str, Wanted], str]:
+    """Return the wanted version, or nothing and why it cannot be read. Such a deployment can still fail or stop."""
+    try:
+        return wanted_in(deployment.version_id), ""
+    except ValueError as fault:
+        if not deployment.stopping and (deployment.running_at or deployment.status == Status.UPDATING):
+            raise  # an empty version would retire what runs
+        return {}, f"its ensemble cannot be read: {fault}"
+
+
+def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datetime) -> Iterator[Instance]:
     replaced = Q(current=False, desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL)
     kept = deployment.instances.exclude(replaced).order_by("level", "pk")
     rows = list(kept.values_list(*COLUMNS, *MACHINE, named=True))
@@ -106,7 +118,9 @@ def _instances(deployment: Deployment, now: datetime) -> Iterator[Instance]:
     # A node that is away gets locked. All do that in the same order, or two deployments could deadlock.
     machines = {key: _machine(deployment, key, columns[key], now) for key in sorted(columns)}
     for row in rows:
-        wanted = wanted_in(row.version_id).get(row.name)
+        wanted = (version if row.version_id == deployment.version_id else wanted_in(row.version_id)).get(
+            row.name
+        )
         yield Instance(
             key=row.id,
             name=row.name,

@@ -25,7 +25,7 @@ if __name__ == "__main__":
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services import lifecycle
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Share
+from deployments.models import Allocation, Part
 from deployments.remote.services import conversation
 from dmsweb.database.schema import migrate_if_needed
 from node.models import Node
@@ -69,8 +69,8 @@ def due(node: Node) -> Allocation:
     return deployment.allocations.get()
 
 
-def share_of(row: Allocation) -> Share:
-    return Share.objects.create(deployment=row.deployment, site="did:key:zOther", epoch=1, nodes={})
+def part_of(row: Allocation) -> Part:
+    return Part.objects.create(deployment=row.deployment, site="did:key:zOther", epoch=1)
 
 
 def one_of_many_gets_the_claim(node: Node) -> None:
@@ -109,39 +109,40 @@ def a_paused_holder_of_an_allocation_changes_nothing(node: Node) -> None:
     assert lifecycle.allocation_started(second, priv_addr="", started_at=None)
 
 
-def a_paused_holder_of_a_share_changes_nothing(node: Node) -> None:
-    share = share_of(due(node))
-    message = conversation.Message(conversation.COMMIT, {})
+def a_paused_holder_of_a_part_changes_nothing(node: Node) -> None:
+    part = part_of(due(node))
+    message = conversation.Due(conversation.COMMIT, {})
 
     def late(pause: Callable[[], None]) -> None:
-        mine = conversation.share_claim(share.pk, timezone.now())
+        mine = conversation.part_claim(part.pk, timezone.now())
         assert mine
         pause()
-        conversation.share_unreached(mine, message, "silent", timezone.now())
         with pytest.raises(Interrupted):
-            conversation.share_answered(mine, message, {"Ports": {}}, timezone.now())
+            conversation.part_unreached(mine, message, "silent", timezone.now())
         with pytest.raises(Interrupted):
-            conversation.share_refused(mine, message, Refusal("full", "no room"), timezone.now())
+            conversation.part_answered(mine, message, {"Ports": {}}, timezone.now())
+        with pytest.raises(Interrupted):
+            conversation.part_refused(mine, message, Refusal("full", "no room"), timezone.now())
         mine.release()
 
     first = paused(late)
-    assert conversation.share_claim(share.pk, timezone.now() + LATER)
-    before = Share.objects.values().get(pk=share.pk)
+    assert conversation.part_claim(part.pk, timezone.now() + LATER)
+    before = Part.objects.values().get(pk=part.pk)
     ends_well(first)
-    assert Share.objects.values().get(pk=share.pk) == before
+    assert Part.objects.values().get(pk=part.pk) == before
 
 
 def only_the_claims_of_an_ended_worker_are_dropped(node: Node) -> None:
     def holder() -> tuple[BaseProcess, Callable[[], list[bool]]]:
         row = due(node)
-        share = share_of(row)
+        part = part_of(row)
 
         def hold(pause: Callable[[], None]) -> None:
             assert lifecycle.claim(row.pk, now=timezone.now(), lease_s=600)
-            assert conversation.share_claim(share.pk, timezone.now())
+            assert conversation.part_claim(part.pk, timezone.now())
             pause()
 
-        rows = Allocation.objects.filter(pk=row.pk), Share.objects.filter(pk=share.pk)
+        rows = Allocation.objects.filter(pk=row.pk), Part.objects.filter(pk=part.pk)
         return paused(hold), lambda: [one.get().lease_until is not None for one in rows]
 
     a_worker_has_ended()  # those of the rounds before
@@ -191,7 +192,7 @@ def main(rounds: int) -> None:
         for _ in range(rounds):
             one_of_many_gets_the_claim(node)
         a_paused_holder_of_an_allocation_changes_nothing(node)
-        a_paused_holder_of_a_share_changes_nothing(node)
+        a_paused_holder_of_a_part_changes_nothing(node)
         only_the_claims_of_an_ended_worker_are_dropped(node)
         work_for_one_key_is_repeated_by_the_worker_that_has_it()
     finally:

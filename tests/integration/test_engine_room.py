@@ -19,6 +19,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.version.selectors import ensemble_in, wanted_in
 from node.models import Node, Reservation
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -90,10 +91,20 @@ def test_a_row_that_cannot_be_read_keeps_no_other_waiting(node: Node) -> None:
     good = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation()}))
     reconciliation.take_up(node)
     assert status_of(good) in {states.RUNNING, states.COMPLETED}
-    late = timezone.now() - timedelta(seconds=1)
-    Deployment.objects.filter(pk=broken.pk).update(deadline_at=late)
+    broken.refresh_from_db()
+    assert (broken.status, broken.reason.partition(":")[0]) == (states.FAILED, "its ensemble cannot be read")
+
+
+def test_what_runs_goes_on_if_its_version_cannot_be_read_and_can_be_stopped(node: Node) -> None:
+    row = started(node, "service", "sleep", "600")
+    row.deployment.versions.update(ensemble={"V1": {"allocations": 1}})
+    for cached in (ensemble_in, wanted_in):
+        cached.cache_clear()
+    with pytest.raises(ValueError, match="not a V1 ensemble"):
+        deployment_advance(row.deployment_id)
+    Deployment.objects.update(desired="stop")
     reconciliation.take_up(node)
-    assert status_of(broken) == states.FAILED
+    assert status_of(row) == states.COMPLETED
 
 
 def test_the_sweep_leaves_alone_what_just_runs(node: Node) -> None:

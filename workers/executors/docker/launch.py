@@ -16,6 +16,7 @@ from deployments.ensemble.members.container import FILES, KEEP
 from deployments.ensemble.model import NO_NETWORK, SHARED_NETWORK
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
+from node.machine.rules.instances import public_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutionRequest, ExecutorError, Inside
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
@@ -231,9 +232,7 @@ class Launch:
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
         marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
         running = self._engine.client().containers(filters={"label": marks, "status": "running"})
-        found = [
-            one for one in running if one["Labels"].get(f"{LABEL}.allocation", "").partition("~")[0] == other
-        ]
+        found = [one for one in running if public_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other]
         if not found:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
         return f"{provision.OF_CONTAINER}{found[0]['Id']}"

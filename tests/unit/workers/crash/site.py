@@ -31,6 +31,7 @@ from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE, stop_ask
 from node.capability.rules.preferences import GUEST_HOURS, read
+from node.machine.rules.instances import public_id
 from node.machine.services import ledger
 from node.models import Node
 from node.workers.claims import resign
@@ -361,7 +362,7 @@ class Site:
         assert not self.swallowed.texts, "\n".join(self.swallowed.texts)
         alive: dict[str, list[str]] = defaultdict(list)
         for found in self.engine.machine.alive():
-            alive[found.allocation_id.partition("~")[0]].append(found.execution_id)
+            alive[public_id(found.allocation_id)].append(found.execution_id)
         assert all(len(keys) == 1 for keys in alive.values()), f"two live executions: {dict(alive)}"
         self._succession_holds()
         present = {key for (key,) in self.memory.rows("SELECT id FROM deployments_deployment")}
@@ -383,7 +384,7 @@ class Site:
             "SELECT id, status, attempt, execution_id, ports FROM deployments_allocation ORDER BY round"
         ):
             of = attempts.pop(key, [])
-            name = key.partition("~")[0]
+            name = public_id(key)
             before, counted[name] = counted[name], number
             assert [one[0] for one in of] == list(range(before + 1, number + 1)), (
                 f"{key}: attempts {of}, at {number}"
