@@ -62,16 +62,15 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
         case plan.Prepare():
             return replace(one, desired=Desired.STANDBY)
         case plan.SwitchOver():
-            attempt = max(one.attempt, facts.current.get(one.name, one).attempt)
+            attempt = one.attempt if one.site else max(one.attempt, facts.current.get(one.name, one).attempt)
             return replace(one, desired=Desired.RUN, current=True, attempt=attempt)
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():
-            again = replace(
-                one, status=AllocationStatus.PENDING, cause="", detail="", health="", early_ends=0
-            )
+            again = replace(one, status=AllocationStatus.PENDING, health="", early_ends=0)
             if one.site:
-                return replace(again, begun=False, leased=facts.version[one.name].leased_on_resume)
+                leased = facts.version[one.name].leased_on_resume
+                return replace(again, begun=False, leased=leased, cause="", detail="")
             return replace(again, begun=True, attempt=one.attempt + 1)
         case plan.Stop() | plan.Retire():
             one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)

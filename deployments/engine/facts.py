@@ -41,6 +41,7 @@ class Instance:
     hash: str  # of what it runs
     level: int = 0
     awaited_to_end: bool = False
+    redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
     fenced: bool = False  # a node of this site ends it when it is cut off
     current: bool = True  # the allocation's id means this instance
 

@@ -36,13 +36,13 @@ def prepare(rows: QuerySet[Allocation]) -> None:
 
 def switch_over(deployment: Deployment, rows: QuerySet[Allocation], *, replacing: bool) -> None:
     """Let instances run. `replacing`: some take the place of others, whose count of attempts they continue."""
-    for row in rows.filter(current=False).only("name", "attempt") if replacing else ():
+    for row in rows.filter(current=False).select_related("node").defer("spec") if replacing else ():
         before = deployment.allocations.filter(name=row.name).only("attempt").first()
         if before is not None:
             Allocation.objects.filter(pk=before.pk).update(current=False, desired=Desired.RETIRE)
-            Allocation.objects.filter(pk=row.pk).update(
-                replaces=before, attempt=max(row.attempt, before.attempt)
-            )
+            # Another site counts by itself, and its report of an end with a lower number would be ignored.
+            attempt = row.attempt if row.node.site else max(row.attempt, before.attempt)
+            Allocation.objects.filter(pk=row.pk).update(replaces=before, attempt=attempt)
     rows.update(desired=Desired.RUN, current=True)
 
 

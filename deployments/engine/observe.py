@@ -130,6 +130,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             hash=wanted.hash if wanted else "",
             level=row.level,
             awaited_to_end=row.awaited_to_end,
+            redeploy=wanted is not None and wanted.redeploy,
             fenced=wanted is not None and wanted.fenced,
             current=row.current,
             desired=Desired(row.desired),

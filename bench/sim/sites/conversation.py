@@ -65,7 +65,7 @@ class Conversation:
 
     def _lease(self) -> Lease:
         live = (one for one in self._instances() if one.live and one.leased)
-        leased = [Leased(self.deployment.wanted[one.key].redeploy, one.desired in STARTED) for one in live]
+        leased = [Leased(one.redeploy, one.desired in STARTED) for one in live]
         return Lease(leased, self.site.whole, self.part.heard_at, NUMBERS.job_lease_s)
 
     def _tell(self) -> None:

@@ -24,7 +24,7 @@ DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
 
 
 class Orchestrated(Deployment):
-    """A submitted deployment. `wanted` has what the version of each instance says of it, by key."""
+    """A submitted deployment."""
 
     def __init__(
         self,
@@ -39,7 +39,6 @@ class Orchestrated(Deployment):
         super().__init__(world, site, rows)
         self.predecessors = list(replaces)
         self.conversations: dict[str, Conversation] = {}
-        self.wanted: dict[str, Wanted] = {}
         self._closes_at: float | None = None  # of the round that is not decided
         self._winners: Mapping[str, Node] = {}
         self.wake()
@@ -143,7 +142,7 @@ class Orchestrated(Deployment):
     def _instance(self, name: str, action: Commit) -> Instance:
         rows = self.rows
         wanted, key = rows.version[name], f"{rows.id}.{name}~{rows.round}"
-        self.wanted[key], machine = wanted, action.machines[wanted.node]
+        machine = action.machines[wanted.node]
         return Instance(
             key=key,
             name=name,
@@ -152,6 +151,7 @@ class Orchestrated(Deployment):
             round=rows.round,
             hash=wanted.hash,
             level=len(wanted.spec.depends_on),
+            redeploy=wanted.redeploy,
             fenced=wanted.fenced,
             desired=Desired.HOLD,
             leased=bool(machine.site),

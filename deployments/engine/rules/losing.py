@@ -25,7 +25,7 @@ def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
     for site, there in grouped(begun, lambda one: one.site).items():
         part = facts.parts[site]
         # Requests for its state renew the lease only if no instance keeps that for ever.
-        lasting = [redeploys(facts, one) for one in there if one.leased]
+        lasting = [one.redeploy for one in there if one.leased]
         starts = part.observed_generation < part.generation or (
             bool(lasting) and (facts.launching or not any(lasting))
         )
@@ -39,7 +39,7 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
     """Write off the instances that cannot run any more on a lost node or site."""
     for machine, there in grouped(facts.live, lambda one: one.machine).items():
         if not machine.site:
-            gone = tuple(one for one in there if long_lost(machine, now) and _fenced(facts, one))
+            gone = tuple(one for one in there if _long_lost(machine, now) and _fenced(facts, one))
             why = f"its node {machine.name} is lost"
         elif (part := facts.parts[machine.site]).lost_at is None:
             continue
@@ -54,15 +54,9 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
             yield WriteOff(why, gone, NODE_LOST)
 
 
-def long_lost(machine: Machine, now: datetime) -> bool:
+def _long_lost(machine: Machine, now: datetime) -> bool:
     """Say whether a node of this site has been lost for longer than its lease."""
     return machine.lost_at is not None and now - machine.lost_at > timedelta(seconds=NUMBERS.share_lost_s)
-
-
-def redeploys(facts: Facts, instance: Instance) -> bool:
-    """Say whether the ensemble asks for another place when the machine of an instance is lost."""
-    wanted = facts.version.get(instance.name)
-    return wanted is not None and wanted.redeploy
 
 
 def _fenced(facts: Facts, instance: Instance) -> bool:

@@ -30,22 +30,16 @@ class Standing:
 def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
     """Return the facts with the status that follows from them, and the sentence for the timeline if it changes."""
     new = _stopping(facts, now) if facts.desired is Desired.STOP else _placing(facts) or _placed(facts, now)
-    reason = facts.reason if new.reason is None else new.reason
-    reasons = facts.reasons if new.reasons is None else new.reasons
-    running_at = facts.running_at or (now if new.started else None)
-    if (new.status, reason, reasons, running_at) == (
-        facts.status,
-        facts.reason,
-        facts.reasons,
-        facts.running_at,
-    ):
-        return facts, ""
-    facts = replace(facts, reason=reason, reasons=reasons, running_at=running_at)
-    if new.status is facts.status:
-        return facts, ""
-    return replace(
-        facts, status=new.status, changed_at=now, ended=new.status in TERMINAL, queued=False
-    ), new.news
+    expected = replace(
+        facts,
+        reason=facts.reason if new.reason is None else new.reason,
+        reasons=facts.reasons if new.reasons is None else new.reasons,
+        running_at=facts.running_at or (now if new.started else None),
+        ended=new.status in TERMINAL,
+    )
+    if new.status is not facts.status:
+        return replace(expected, status=new.status, changed_at=now, queued=False), new.news
+    return facts if expected == facts else expected, ""
 
 
 def _stopping(facts: Facts, now: datetime) -> Standing:

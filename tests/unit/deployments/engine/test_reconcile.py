@@ -122,3 +122,20 @@ def test_programs_see_provisioning_even_if_the_first_report_says_running() -> No
     given = facts("mail:1", running("mail", machine=THERE), running_at=None, status=Status.COMMITTING)
     first = reconcile(given, NOW).expected
     assert (first.status, reconcile(first, NOW).expected.status) == (Status.PROVISIONING, Status.RUNNING)
+
+
+def test_a_deployment_that_was_opened_again_in_vain_ends_again() -> None:
+    refused = running("mail", status=AllocationStatus.FAILED, cause="refused")
+    plan = reconcile(facts("mail:1", refused, job=Job(confirmed_at=NOW), status=Status.FAILED), NOW)
+    assert (plan.expected.status, plan.expected.ended) == (Status.FAILED, True)
+
+
+def test_a_successor_on_another_site_keeps_the_count_of_attempts_that_its_site_has() -> None:
+    lost = running("mail", key="lost", desired=Desired.RETIRE, status=AllocationStatus.FAILED, attempt=3)
+    plan = reconcile(facts("mail:1", lost, new("mail", "1", machine=THERE, prepared=True)), NOW)
+    assert (plan.expected.current["mail"].key, plan.expected.current["mail"].attempt) == ("mail:1", 1)
+
+
+def test_an_instance_keeps_its_lease_when_a_new_version_drops_it() -> None:
+    leased = running("mail", machine=THERE, leased=True, redeploy=True)
+    assert actions(facts("cache:2", leased)) == ["ask for bids for cache"]
