@@ -11,7 +11,8 @@ and what is modelled is said in bench/README.md.
     flooding   `node.network.admission` and `scores` against neighbours that flood
     sybils     one owner of many ids
     asking     bid requests through a modelled mesh, answered by `deployments.bids.rules.sampling`
-    providers, orchestrators  the two ends of docs/across.md, modelled, over the product's ledger and matching
+    sites/     orchestrators and providers that run the product's `reconcile`
+    market     who bids and who wins, by the product's ledger and matching
     uptime     when each service ran, and in how many places
     hours      all of it, while machines die
 """

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from node.machine.rules.resources import Resources
+
 
 @dataclass(slots=True)
 class Service:
-    """A single-copy service. `places`: where it runs now, by provider and epoch."""
+    """A single-copy service. `places`: the keys of its instances that run now."""
 
-    name: str
+    needs: Resources
     begun: float | None = None
     up_s: float = 0.0
     twice_s: float = 0.0
     _since: float = 0.0
-    places: set[tuple[int, int]] = field(default_factory=set)
+    places: set[str] = field(default_factory=set)
 
     def _count(self, now: float) -> None:
         passed = now - self._since
@@ -22,14 +24,14 @@ class Service:
         self.twice_s += passed if len(self.places) > 1 else 0.0
         self._since = now
 
-    def started(self, place: tuple[int, int], now: float) -> None:
+    def started(self, place: str, now: float) -> None:
         """It runs there."""
         if self.begun is None:
             self.begun = self._since = now
         self._count(now)
         self.places.add(place)
 
-    def stopped(self, place: tuple[int, int], now: float) -> None:
+    def stopped(self, place: str, now: float) -> None:
         """It runs there no more."""
         if place in self.places:
             self._count(now)

@@ -98,10 +98,10 @@ class Job(Deployment):
         elif new_epoch or asked.generation > self.generation:
             if why := self._refusal(asked):
                 return why
+            if self._take_wishes({one.key: one for one in asked.wishes}):
+                self._agree(confirmed_at=self.world.now, lease_s=asked.lease_s)
             self._hold(asked)
             self.epoch, self.generation = asked.epoch, asked.generation
-            self._agree(lease_s=asked.lease_s)
-            self._take_wishes({one.key: one for one in asked.wishes})
             if not self.rows.ended and all(one.desired is Desired.STOP for one in asked.wishes):
                 self.stop()
         self.advance()
@@ -138,7 +138,8 @@ class Job(Deployment):
             self._agree(confirmed_at=self.world.now)
         self.store(deadline_at=self.world.now + timedelta(seconds=NUMBERS.deployment_deadline_s))
 
-    def _take_wishes(self, wishes: Mapping[str, Instance]) -> None:
+    def _take_wishes(self, wishes: Mapping[str, Instance]) -> bool:
+        """Give the instances their wishes; return whether one of them starts something."""
         changes: dict[Desired, list[Instance]] = {}
         again = []
         for one in self.rows.instances:
@@ -153,8 +154,7 @@ class Job(Deployment):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
         for one in again:
             self._again(one)
-        if again or changes.keys() & WANTED:
-            self._agree(confirmed_at=self.world.now)
+        return bool(again or changes.keys() & WANTED)
 
     def _again(self, one: Instance) -> None:
         if one.live:
@@ -164,6 +164,7 @@ class Job(Deployment):
         let_go = self.terms.whole and self.rows.ended
         if not let_go:
             self._go_on()
+            self.do(SwitchOver("its orchestrator asks for it", (one,)))
         if let_go or not keeps_bids(self.world, self.rows.id, [one]):
             failed = {"status": AllocationStatus.FAILED, "cause": REFUSED}
             self.change(one.key, desired=Desired.RUN, attempt=one.attempt + 1, **failed)

@@ -1,0 +1,117 @@
+"""Thousands of sites of one machine each. Sampling, costs, matching and the ledger's sums are the product's."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from decimal import Decimal
+
+from bench.sim.asking import Mesh, ask
+from bench.sim.sites.deployment import Deployment
+from bench.sim.sites.world import Node, World
+from bench.sim.uptime import Service
+from deployments.bids.rules.sampling import lot
+from deployments.engine.facts import Instance, Machine
+from deployments.matching import NodeDemand, Offer, Problem, Traits, cost_of, place
+from node.machine.rules.ledger import LedgerItem, LedgerView, gaps, view_of
+from node.machine.rules.resources import Resources
+
+GIB = 1 << 30
+BIDS_WANTED = 5
+WAYS = 12
+
+
+@dataclass(frozen=True, slots=True)
+class Provider:
+    """What a machine offers. A `liar` bids for everything, and refuses the commit."""
+
+    node: Node
+    onboarded: Resources
+    price: float
+    liar: bool
+
+
+class Market(World):
+    """The providers, and the services by deployment and name. Each service is an ensemble node of its own."""
+
+    def __init__(self, chance: random.Random, nodes: int, *, liars: float, loss: float) -> None:
+        super().__init__(chance)
+        self.providers = {name: self._provider(name, liars) for name in map("node-{}".format, range(nodes))}
+        self.services: dict[tuple[str, str], Service] = {}
+        self.rounds = self.answers = 0
+        self._listed, mesh = list(self.providers.values()), Mesh(nodes, chance)
+        self._ways = [mesh.arrivals(chance.randrange(nodes), chance, loss=loss) for _ in range(WAYS)]
+
+    def _provider(self, name: str, liars: float) -> Provider:
+        cores = self.chance.choice((4, 8, 16, 32))
+        onboarded = Resources(cores * 100, cores * 2 * GIB, cores * 20 * GIB)
+        node = self.add_site(name, 1).nodes[0]
+        return Provider(node, onboarded, self.chance.random(), self.chance.random() < liars)
+
+    def bids(
+        self,
+        deployment: Deployment,
+        names: Sequence[str],
+        homes: Mapping[str, Machine],
+        without: Collection[str],
+    ) -> tuple[float, Mapping[str, Node]]:
+        """Ask a sample of the providers, and spread the services over the cheapest."""
+        key = deployment.rows.id
+
+        def able(number: int) -> bool:
+            one = self._listed[number]
+            asked = one.node.site is not deployment.site and one.node.site.name not in without
+            return asked and one.node.site.reachable and any(self._bids_for(one, key, name) for name in names)
+
+        asked = ask(
+            f"{key}/{deployment.rows.round}",
+            lambda request: [lot(request, name) for name in self.providers],
+            able,
+            lambda: self.chance.choice(self._ways),
+            self.chance,
+            wanted=BIDS_WANTED + len(names) - 1,
+            known=len(self.providers),
+        )
+        self.rounds, self.answers = self.rounds + 1, self.answers + asked.answers
+        bidders = [self._listed[number] for number in asked.bidders]
+        offers = [
+            self._offer(one, key, name) for one in bidders for name in names if self._bids_for(one, key, name)
+        ]
+        kept = [Offer(one.node, one.site) for one in deployment.rows.active]
+        nodes = [*names, *(one.node for one in deployment.rows.active)]
+        placement = place(Problem([NodeDemand(name) for name in nodes], offers + kept, spread=True))
+        won = names if placement.complete else ()
+        return asked.took_s, {name: self.providers[placement.providers[name]].node for name in won}
+
+    def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
+        """Say whether the machine still has the room."""
+        one = self.providers[node.site.name]
+        return not one.liar and self._fits(one, deployment, names)
+
+    def started(self, deployment: Deployment, instance: Instance) -> None:
+        """Count the service as running there."""
+        self.services[deployment.rows.id, instance.name].started(instance.key, self.loop.now)
+
+    def stopped(self, deployment: Deployment, instance: Instance) -> None:
+        """Count the service as no longer running there."""
+        self.services[deployment.rows.id, instance.name].stopped(instance.key, self.loop.now)
+
+    def _bids_for(self, one: Provider, deployment: str, name: str) -> bool:
+        return one.liar or self._fits(one, deployment, [name])
+
+    def _fits(self, one: Provider, deployment: str, names: Sequence[str]) -> bool:
+        return not gaps(
+            self._ledger(one), [LedgerItem(name, self.services[deployment, name].needs) for name in names]
+        )
+
+    def _ledger(self, one: Provider) -> LedgerView:
+        jobs = one.node.site.deployments
+        here = ((key, row.name) for key, job in jobs.items() for row in job.rows.live if not row.site)
+        return view_of(one.onboarded, [], [self.services[service].needs for service in here])
+
+    def _offer(self, one: Provider, deployment: str, name: str) -> Offer:
+        free = max(1, self._ledger(one).free.cpu_centicores)
+        load = min(1.0, self.services[deployment, name].needs.cpu_centicores / free)
+        traits = Traits(Decimal(f"{one.price:.4f}"), 50.0, 0.5, 1.0, None, load)
+        return Offer(name, one.node.site.name, sum(cost_of(traits, Decimal(1)).values()))
