@@ -50,6 +50,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/deployment/volume/delete": "delete its volume {Name}",
     "/dms/deployment/volume/files": "work on the files of its volume {Name}",
     "/dms/deployment/commit": "reserve resources for [{Name}|{EnsembleID:deployment}]",
+    "/dms/deployment/part": "change its work for {EnsembleID:deployment}",
     "/dms/deployment/revert": "end the work for {EnsembleID:deployment}",
     "/dms/ensemble/{id}/allocation/exec": "open a terminal in {AllocName} of {id:deployment}",
     "/dms/ensemble/{id}/allocation/open": "connect to {AllocName} of {id:deployment}",

@@ -70,7 +70,7 @@ def test_a_port_of_another_site_is_forwarded(sites: tuple[Site, Site], deploymen
 
 def test_both_sites_show_the_deployment_in_full(sites: tuple[Site, Site], deployment: str) -> None:
     with chromium() as browser:
-        for site, card in zip(sites, ("#shares", "#job"), strict=True):
+        for site, card in zip(sites, ("#parts", "#job"), strict=True):
             with visitor(browser, site) as window:
                 log_in(window)
                 for width in (1440, 390):

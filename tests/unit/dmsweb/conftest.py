@@ -56,6 +56,8 @@ class People:
         deployment = submit(
             self.node, self.identity(name), ensemble({"hello": allocation()}, metadata={"name": f"of-{name}"})
         )
+        if changes.get("status") == "Running":
+            changes.setdefault("running_at", timezone.now())
         if changes:
             Deployment.objects.filter(pk=deployment.pk).update(**changes)
             deployment.refresh_from_db()

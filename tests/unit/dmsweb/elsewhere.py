@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
+from django.utils import timezone
+
 from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
@@ -46,7 +48,9 @@ class Spread:
         tree["nodes"] = {"front": {"allocations": ["web"]}, "back": {"allocations": ["db"]}}
         tree["edges"] = [{"edges": ["front", "back"], "rtt": 10}]
         self.deployment = submit(self.people.node, self.people.identity("bob"), tree)
-        Deployment.objects.filter(pk=self.deployment.pk).update(status="Running", attempt=2)
+        Deployment.objects.filter(pk=self.deployment.pk).update(
+            status="Running", running_at=timezone.now(), attempt=2
+        )
         self.deployment.refresh_from_db()
         here = self.people.node
         self.first = BidRequest.objects.create(deployment=self.deployment, round=1, request={})

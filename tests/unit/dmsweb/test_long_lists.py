@@ -99,11 +99,15 @@ def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
 
 
 @pytest.mark.sqlite  # PostgreSQL keeps long values elsewhere
-def test_documents_are_the_last_columns_of_the_table(db):
+@pytest.mark.parametrize(
+    ("table", "documents"),
+    [("version", ["source", "ensemble"]), ("deployment", ["reasons", "demand", "metadata"])],
+)
+def test_documents_are_the_last_columns_of_the_table(db, table, documents):
     with connection.cursor() as cursor:
-        cursor.execute("PRAGMA table_info(deployments_deployment)")
+        cursor.execute(f"PRAGMA table_info(deployments_{table})")
         columns = [row[1] for row in cursor.fetchall()]
-    assert columns[-2:] == ["source", "ensemble"]
+    assert columns[-len(documents) :] == documents
 
 
 def test_what_waits_is_shown_and_filtered_apart(crowd, people):

@@ -211,12 +211,11 @@ def test_stop_waits_for_the_end_of_one_allocation(
 
 def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> None:
     spread = Spread(people)
-    Deployment.objects.update(running_at=timezone.now())
     assert "back.db is to be restarted once lab answers again" in dms(control.restart, "wide", "db")
     told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
     assert "still running after 0 s" in told and "is to be stopped once lab answers again" in told
     page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/").content.decode()
-    assert "to be stopped: asked for by bob" in page
+    assert "to be stopped: asked for by bob" in page and "has not confirmed the last change yet" in page
 
 
 def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved, dms: Any) -> None:

@@ -176,9 +176,8 @@ def test_a_new_version_takes_the_place_of_the_running_one(people):
         not in people.client("alice").get(f"/deployments/new/?again={old.pk}").content.decode()
     )
     answer = bob.post("/deployments/new/", {"source": SOURCE, "running": old.name, "replace": "1"})
-    old.refresh_from_db()
-    assert (answer.status_code, old.stopping) == (302, True)
-    assert Deployment.objects.get(pk=answer.url.split("/")[2]).name == old.name
+    new = Deployment.objects.get(pk=answer.url.split("/")[2])
+    assert (answer.status_code, new.name, new.predecessors) == (302, old.name, [old.pk])
 
 
 def test_deploy_again_starts_from_the_same_text(people):
@@ -398,10 +397,8 @@ def test_a_refused_second_writer_can_be_replaced_on_the_page(people):
     assert refused.status_code == 409
     assert "End the running deployment of the same name" in refused.content.decode()
     assert bob.post("/deployments/new/", {"source": source, "running": "", "replace": "1"}).status_code == 302
-    assert list(Deployment.objects.order_by("created_at").values_list("name", "stop_wanted")) == [
-        ("shop", True),
-        ("shop", False),
-    ]
+    old, new = Deployment.objects.order_by("created_at")
+    assert (old.name, new.name, new.predecessors) == ("shop", "shop", [old.pk])
 
 
 def test_lists_show_what_a_deployment_needs_until_it_ends(people):

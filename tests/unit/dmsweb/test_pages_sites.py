@@ -21,7 +21,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.times import moment_of
 from capabilities.services import grant, identity_for_peer, root_add, root_remove
 from capabilities.token.rules.tokens import issue
-from deployments.models import Deployment, Job, Part
+from deployments.models import Deployment, Job, Part, Version
 from deployments.pages.rules.graph import Curve, Member, Vertex, Way, draw
 from deployments.remote.selectors import jobs
 from node.models import ShownToken
@@ -347,5 +347,5 @@ def test_a_large_ensemble_scrolls_in_its_place_and_long_ids_are_short(spread: Sp
     words = section(page, "reasons")
     assert "12D3…svfw" in words and peer_id not in words
     spread.deployment.ensemble["V1"]["nodes"] |= {f"n{number}": {} for number in range(12)}
-    spread.deployment.save(update_fields=["ensemble"])
+    Version.objects.update(ensemble=spread.deployment.ensemble)
     assert 'aria-label="Nodes and edges of wide"' in page_of(spread)
