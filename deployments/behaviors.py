@@ -342,7 +342,7 @@ def deployment_started(
     ended = [
         row
         for row in rows or deployment.allocations.exclude(status=Allocation.Status.COMPLETED)
-        if row.status in states.ALLOCATION_TERMINAL
+        if row.startable
     ]
     for row in ended:
         allocation_start_ask(row, **by)

@@ -64,18 +64,18 @@ def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> 
 
 
 def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> None:
-    """Start an allocation that has ended; one that runs, or waits for its start, is left alone.
+    """Start an allocation that has ended or is being stopped; one that runs, or waits for its start, is left alone.
 
     It keeps its name, volumes and ports. If its deployment has ended, that runs again, too.
     """
     found = Allocation.objects.select_related("deployment").get(pk=allocation.pk)
-    if found.status not in ALLOCATION_TERMINAL:
+    if not found.startable:
         return
     if found.deployment.status in states.TERMINAL and not found.deployment.site:
         deployment_start(found.deployment_id, [found.pk], actor=actor, name=name, now=timezone.now())
         return
     with _wishing(allocation) as (deployment, row):
-        if row.status in ALLOCATION_TERMINAL and row.desired != Desired.RETIRE:
+        if row.startable and row.desired != Desired.RETIRE:
             record(deployment, "allocation", f"{name} started {row} again"[:160], allocation=row, actor=actor)
             instances.again(deployment, row, f"started by {name}", timezone.now())
 
@@ -105,7 +105,7 @@ def _refuse_ended(deployment: Deployment, row: Allocation) -> None:
             "allocation_not_running",
             f"{row} is {row.status}{'' if ended else ': it is being stopped'}",
             status=409,
-            hint=f"{DMS} start {deployment.pk[:8]} {row} starts it again once it has ended",
+            hint=f"{DMS} start {deployment.pk[:8]} {row} starts it again",
         )
 
 

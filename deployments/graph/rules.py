@@ -23,7 +23,7 @@ class Row(Protocol):
 
     @property
     def standing(self) -> str:
-        """The status, or `node lost`."""
+        """The status, or `node lost` or `standby`."""
         ...
 
 
@@ -32,7 +32,7 @@ def word_of(row: Row, *, gone: bool = False) -> str:
     if row.restart_why:
         return "restarting"
     if row.status != "running":
-        return row.status
+        return row.standing
     return "node lost" if gone else row.health if row.health in ("unhealthy", "starting") else row.standing
 
 

@@ -248,6 +248,11 @@ class Allocation(Recorded, Leased):
         )
 
     @property
+    def startable(self) -> bool:
+        """Whether `start` has something to do: it has ended, or somebody has asked for that."""
+        return self.status in ALLOCATION_TERMINAL or self.desired == Desired.STOP
+
+    @property
     def restart_why(self) -> str:
         """Why it is being restarted; empty if it is not."""
         return self.desired_why if self.restarting else ""

@@ -216,6 +216,21 @@ def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> N
     assert "still running after 0 s" in told and "is to be stopped once lab answers again" in told
     page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/").content.decode()
     assert "to be stopped: asked for by bob" in page and "has not confirmed the last change yet" in page
+    assert dms(control.start, "wide", "db") == "starting back.db, once lab answers again\n"
+
+
+def test_a_start_takes_back_a_stop_that_is_not_over(moved: Moved, dms: Any) -> None:
+    dms(control.stop, "shop", "web")
+    assert dms(control.start, "shop", "web") == "starting here.web\n"
+    world.ended(moved.new, "stopped")
+    assert deployment_advance(moved.deployment.pk) == "Running"
+    row = moved.get(f"/allocations/{moved.id}/")
+    assert (row["instance"], row["desired"], row["status"], row["attempt"]) == (
+        f"{moved.id}~2",
+        "run",
+        "pending",
+        3,
+    )
 
 
 def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved, dms: Any) -> None:
