@@ -165,7 +165,7 @@ class PlannedAction(Message):
 
 
 class NextStep(Message):
-    """What the engine does next, and what it then waits for. Both are empty if all is as it should be."""
+    """The engine's next actions, and what it then waits for. Both are empty if all is as it should be."""
 
     actions: list[PlannedAction]
     waits_for: list[str]

@@ -1,4 +1,4 @@
-"""What `reconcile` would do with a deployment, and what it waits for. It is pure, and decides nothing itself."""
+"""Tells what `reconcile` would do with a deployment, and what it waits for. It is pure, and decides nothing."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ Rule = Callable[[Facts, datetime], Iterable[Action]]
 STEPS_MAX: Final = 32
 
 WHILE_RUNNING: Final[tuple[Rule, ...]] = (
-    # What is known to be over?
+    # Which things are known to be over?
     losing.silent_sites,  # A site is lost once its leases must have run out.
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
     ending.give_back,  # A provider ends what it may no longer run, so that the orchestrator places it again.
@@ -35,10 +35,10 @@ WHILE_RUNNING: Final[tuple[Rule, ...]] = (
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
     retiring.superseded,  # Its successor is prepared, or the version has no such allocation.
     retiring.left_behind,  # An ensemble node moves as a whole.
-    # What is missing? This is the only way to a place. A node that is drained or lost does not bid.
+    # Which instances are missing? This is the only way to a place. A node that is drained or lost does not bid.
     starting.resume,
     placing.place,
-    # What may run? A new instance holds room, stands by while another is in its way, and then runs.
+    # Which may run? A new instance holds room, stands by while another is in its way, and then runs.
     starting.promote,
     starting.start,
     parts.lift_leases,

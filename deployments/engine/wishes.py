@@ -1,4 +1,4 @@
-"""What people ask for: stop, restart or start an allocation, and start an ended deployment again.
+"""The wishes of people: stop, restart or start an allocation, and start an ended deployment again.
 
 Each writes a wish, on this site whoever runs the allocation. The engine does the rest.
 """

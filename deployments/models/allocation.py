@@ -219,12 +219,12 @@ class Allocation(Recorded, Leased):
 
     @property
     def workload(self) -> AllocationSpec:
-        """What it runs: `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
+        """Its `spec`, parsed. The node has added addresses of others and unnamed volumes to its version's."""
         return allocation_of(self.name, self.spec)
 
     @property
     def resources(self) -> Resources:
-        """What it was granted."""
+        """The resources that it was granted."""
         return Resources.parse(self.granted)
 
     @property
@@ -281,7 +281,7 @@ class Allocation(Recorded, Leased):
 
     @property
     def awaits(self) -> str:
-        """What its wish still waits for, in words; empty if nothing, or if `restart_why` says it."""
+        """The step that its wish still waits for, in words; empty if none, or if `restart_why` says it."""
         if self.status in ALLOCATION_TERMINAL:
             return ""
         if self.desired in UNWANTED:

@@ -43,7 +43,7 @@ EVENT_KINDS = (
 
 
 class Deployment(Recorded):
-    """What lasts of an ensemble that somebody submitted: its id, name, owner and timeline.
+    """An ensemble that somebody submitted. Its id, name, owner and timeline last.
 
     It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
     """

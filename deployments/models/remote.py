@@ -10,7 +10,7 @@ from node.workers.claims import Leased
 
 
 class Part(Leased):
-    """What one other site runs of a deployment, as the orchestrator records it: the instances on that site's nodes.
+    """The instances of a deployment on the nodes of one other site, as the orchestrator records them.
 
     Each change of their wishes raises `generation`. A worker sends the whole wanted part until the site has reached it.
     """
@@ -76,7 +76,7 @@ class Job(models.Model):
     site = models.CharField(max_length=160, help_text="DID of the site that orchestrates it.")
     epoch = models.PositiveIntegerField(help_text="The orchestrator's round; an older one counts no more.")
     generation = models.BigIntegerField(
-        default=0, help_text="Of the wanted part; 0 if the orchestrator's release sends none."
+        default=0, help_text="The wanted part's; 0 if the orchestrator's release sends none."
     )
     committed_until = models.DateTimeField(
         null=True, blank=True, help_text="It is let go of unless allocated."

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 
 class Version(models.Model):
-    """What somebody asked for. It never changes, so every process may keep what it has read of it."""
+    """An ensemble as somebody asked for it. It never changes, so every process may keep what it has read of it."""
 
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
     deployment = models.ForeignKey(

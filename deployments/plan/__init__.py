@@ -1,1 +1,1 @@
-"""What a deployment would get, before anything is stored."""
+"""Tells what a deployment would get, before anything is stored."""

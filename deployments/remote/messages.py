@@ -109,7 +109,7 @@ class OfEpoch(Message):
 
 
 class PartOf(OfEpoch):
-    """What a provider needs to know of the deployment of which it runs a part."""
+    """The facts that a provider needs of the deployment of which it runs a part."""
 
     name: str = Field("", alias="Name", max_length=200, pattern=TEXT)
     deadline: AwareDatetime | None = Field(
@@ -272,7 +272,7 @@ class JobState(Message):
         alias="Generation",
         ge=0,
         lt=2**62,
-        description="Of the wanted part; none if the job was committed whole.",
+        description="The generation of the wanted part; none if the job was committed whole.",
     )
     allocations: list[dict[str, object]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX

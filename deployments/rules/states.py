@@ -21,7 +21,7 @@ class Status(StrEnum):
 
 
 class AllocationStatus(StrEnum):
-    """What the node of an allocation reports, with the names of the original."""
+    """The status that the node of an allocation reports, with the names of the original."""
 
     PENDING = "pending"
     RUNNING = "running"

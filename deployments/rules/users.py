@@ -1,4 +1,4 @@
-"""Who uses an image or a volume, as far as a person may know."""
+"""The users of an image or a volume, as far as a person may know."""
 
 from __future__ import annotations
 

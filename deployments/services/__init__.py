@@ -1,1 +1,1 @@
-"""What the services of all topics use: the timeline, requests to stop, and ends that nobody confirmed."""
+"""The services that all topics use: the timeline, requests to stop, and ends that nobody confirmed."""

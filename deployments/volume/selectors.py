@@ -174,7 +174,7 @@ class Mounted:
 
 def mounts_of(volume: Volume, keys: Collection[str]) -> list[Mounted]:
     """Return how the allocations with these ids mount a volume, or will if they wait for a place."""
-    # What waits for a new place has the id of its ended instance.
+    # An allocation that waits for a new place has the id of its ended instance.
     rows = (
         Allocation.objects.filter(pk__in=keys).exclude(status__in=states.ALLOCATION_TERMINAL).order_by("pk")
     )

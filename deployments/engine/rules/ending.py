@@ -79,7 +79,7 @@ def _broken(facts: Facts) -> Fail | None:
     failed = [
         one for one in ended if one.status is AllocationStatus.FAILED and one.desired is not Desired.HOLD
     ]
-    # What a site has lost or ended is placed again, but only a few times if sites keep ending it.
+    # An instance that a site has lost or ended is placed again, but only a few times if sites keep ending it.
     spent = facts.setbacks >= NUMBERS.rounds_ended_there_max
     if own := [one for one in failed if not may_move(one) or (spent and one.cause in ENDED_THERE)]:
         return Fail(wording.failure(own[0]), wording.failure_lines(facts, failed))

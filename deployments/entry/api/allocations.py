@@ -84,7 +84,9 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         read_only=True,
         help_text="The status; `node lost` while its node is lost, `standby` while it waits to replace something.",
     )
-    awaits = serializers.CharField(read_only=True, help_text="What its wish still waits for, in words.")
+    awaits = serializers.CharField(
+        read_only=True, help_text="The step that its wish still waits for, in words."
+    )
     restart_why = serializers.CharField(
         read_only=True, help_text="Why it is being restarted; empty if it is not."
     )

@@ -25,7 +25,7 @@ class PlanResponse(Message):
     ahead: int = Field(description="Number of deployments that are ahead in the queue.")
     actions: list[PlannedAction] = Field(
         default_factory=list,
-        description="What the engine would do with these bids, in its order, if every node does what it is asked.",
+        description="The actions of the engine with these bids, in order, if every node does what it is asked.",
     )
     placements: list[dict[str, Any]] = Field(
         description="subject (ensemble node), peer, site (DID; empty: this site), site_name, cost, terms (its parts), "

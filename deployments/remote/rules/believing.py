@@ -1,4 +1,4 @@
-"""What an orchestrator makes of a provider's report on one instance."""
+"""Decides what an orchestrator makes of a provider's report on one instance."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Known:
 
 @dataclass(frozen=True, slots=True)
 class JobReport:
-    """What a report says of the whole job."""
+    """The facts of a report about the whole job."""
 
     status: str
     reason: str

@@ -1,4 +1,4 @@
-"""What a provider reports of one instance. It comes from another site, so reading it bounds every member."""
+"""A provider's report on one instance. It comes from another site, so reading it bounds every member."""
 
 from __future__ import annotations
 

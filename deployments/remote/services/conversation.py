@@ -1,4 +1,4 @@
-"""What follows from the answers to an orchestrator's messages about a part.
+"""Takes the answers to an orchestrator's messages about a part.
 
 A worker claims a part, sends the message that is due (`wanted.message_due`) and stores the answer as facts. Every
 message may be sent twice.

@@ -16,9 +16,9 @@ from websockets.sync.server import ServerConnection, serve
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
+from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
 from deployments.logs.cursor import SECOND_NS, Cursor, pack
-from deployments.logs.query import LogQuery
+from deployments.logs.query import PREVIOUS, LogQuery
 from deployments.models import Allocation, AllocationSample, Deployment, DeploymentEvent, Part
 from deployments.outside import Command, Unopened
 from deployments.remote.messages import JobState
@@ -26,7 +26,7 @@ from deployments.remote.services.received_reports import report_take
 from deployments.rules import states
 from deployments.version.services import version_add
 from node.actors.rules.envelope import Envelope
-from node.models import Peer
+from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.peers import peer_learn
 from node.peers.services.remote_nodes import node_learn
@@ -247,6 +247,26 @@ def test_restart_and_stop_are_asked_of_the_site(row: Allocation, there: Provider
     Deployment.objects.update(status=states.COMPLETED)
     with pytest.raises(Refusal, match="only while it is Running"):
         allocation_stop_ask(row, actor="did:key:x", name="alice")
+
+
+def test_a_start_after_a_stop_that_has_not_been_sent_is_a_restart(row: Allocation, there: Provider) -> None:
+    beside_another(row)
+    for ask in (allocation_stop_ask, allocation_start_ask):
+        ask(row, actor="did:key:x", name="alice")
+    steps(row.deployment)
+    assert controls(there) == ["restart"]
+
+
+def test_the_attempt_of_a_replaced_instance_is_asked_for_by_its_number(
+    row: Allocation, there: Provider
+) -> None:
+    Allocation.objects.update(status="failed", desired="retire", current=False)
+    successor = Allocation.objects.get()
+    successor.pk, successor.round, successor.attempt, successor.current = f"{row.pk}~9", 9, 2, True
+    successor.node = Node.objects.get()
+    successor.save(force_insert=True)
+    text = b"".join(AllocationLogs().read(successor.pk, LogQuery(attempt=PREVIOUS)))
+    assert b"line 9" in text and {asked["Attempt"] for _, asked in there.asked} == {1}
 
 
 @pytest.mark.parametrize(
