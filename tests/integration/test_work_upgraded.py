@@ -71,8 +71,9 @@ class Work:
 
 def test_work_in_both_roles_outlives_the_upgrade_of_each_site(tmp_path: Path) -> None:
     source = Path(require("shared"), "released", "5627d4a", "source.tar.gz")
-    with made("--nodes", "2", "--release", f"{source}:2") as bed:
-        one, two = bed.sites
+    with made("--nodes", "3", "--release", f"{source}:2") as bed:
+        bed.cli("kill", "site1", "--machine")  # a test-bed's first site always runs this release
+        one, two = bed.sites = bed.sites[1:]
         empty = [held(site) for site in bed.sites]
         works = [Work(bed, one, two, tmp_path), Work(bed, two, one, tmp_path)]
         short = [
