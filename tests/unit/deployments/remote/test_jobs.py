@@ -11,8 +11,6 @@ from typing import Any
 import pytest
 from django.utils import timezone
 
-from capabilities.key.rules.did import did_of
-from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
@@ -43,7 +41,6 @@ from deployments.rules.paths import path_at
 from deployments.services.stop import overdue_stop
 from node.actors.registry import Call
 from node.models import Node, PortReservation, Reservation
-from node.outside import OUTSIDE
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
 from tests.unit.deployments.played_orchestrator import ID, allocate, commit
@@ -52,23 +49,6 @@ from workers.allocation.request import request_of
 
 pytestmark = pytest.mark.django_db
 WANTED = Wanted(wanted=True)
-
-
-@pytest.fixture(autouse=True)
-def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What this machine happens to have free is not the test's business."""
-    monkeypatch.setattr(OUTSIDE, "probe", None)
-
-
-@pytest.fixture
-def node() -> Node:
-    return world.make_node()
-
-
-@pytest.fixture
-def other() -> Identity:
-    key = PrivateKey.generate()
-    return Identity.objects.create(did=did_of(key.public), kind=Identity.Kind.PEER, name="orchestrator")
 
 
 def tree(**more: Any) -> dict[str, Any]:

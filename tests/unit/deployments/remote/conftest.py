@@ -1,0 +1,42 @@
+"""A provider's node, and a played orchestrator that asks for work there."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from capabilities.models import Identity
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import Orchestrator
+
+
+@pytest.fixture
+def node(monkeypatch: pytest.MonkeyPatch) -> Node:
+    monkeypatch.setattr(
+        OUTSIDE, "probe", None
+    )  # what this machine happens to have free is not the test's business
+    return world.make_node()
+
+
+@pytest.fixture
+def other() -> Identity:
+    site = world.make_owner("orchestrator")
+    site.kind = Identity.Kind.PEER
+    site.save()
+    return site
+
+
+@pytest.fixture
+def site(node: Node, other: Identity) -> Orchestrator:
+    """An orchestrator with the services `one` and `two`, each on an ensemble node of its own."""
+    tree: dict[str, Any] = {
+        "allocations": {name: world.allocation("service") for name in ("one", "two")},
+        "nodes": {
+            "n": {"allocations": ["one"], "failure_recovery": "redeploy"},
+            "m": {"allocations": ["two"]},
+        },
+    }
+    return Orchestrator(other, node, tree)

@@ -1,0 +1,385 @@
+"""The orchestrator's end of a part that changes: it sends what it wants until the site reports that generation."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities import selectors
+from capabilities.models import Anchor
+from capabilities.rules.refusal import Refusal
+from capabilities.services import identity_for_peer
+from deployments import removal
+from deployments.bids.services.rounds import refusers
+from deployments.engine.advance import deployment_advance
+from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
+from deployments.entry.behaviors import secrets
+from deployments.models import Allocation, BidRequest, Deployment, Part
+from deployments.remote.rules.leases import SILENT
+from deployments.remote.services.routing import route_to_allocation
+from deployments.rules import states
+from deployments.rules.paths import ensemble_path
+from deployments.secret.messages import AllocationSecretsRequest
+from node.actors.registry import Call
+from node.models import Peer
+from node.peers.rules.delivery import Unreachable
+from tests.unit.deployments import world
+from tests.unit.deployments.played_site import (
+    CHANGING,
+    WHOLE,
+    PlayedJob,
+    Provider,
+    again,
+    asks,
+    bids_in,
+    known,
+    reports,
+    running,
+    silent_for,
+    steps,
+    take_work,
+    whole_only,
+)
+from tests.unit.node.doorway import House
+from workers.remote.results import OfSite
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "nonces"])
+ANN = {"actor": "did:key:zAnn", "name": "ann"}
+
+
+@pytest.fixture
+def release() -> str:
+    return CHANGING
+
+
+@pytest.fixture
+def pair(here: House, there: Provider) -> Deployment:
+    """A deployment whose services run on the played site. `one` is redeployed, and `two` stays."""
+    there.states = {"one": "running", "two": "running"}
+    allocations = {name: world.allocation("service") for name in there.states}
+    nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
+    return running(here, there, allocations=allocations, nodes=nodes)
+
+
+def current(name: str) -> Allocation:
+    return Allocation.objects.select_related("node").get(name=name, current=True)
+
+
+def wishes(there: Provider, deployment: Deployment) -> dict[tuple[str, int], str]:
+    return {key: one["Desired"] for key, one in there.jobs[deployment.pk].instances.items()}
+
+
+def untouched(name: str) -> bool:
+    row = current(name)
+    return (row.status, row.desired, row.round, row.attempt) == ("running", "run", 1, 1)
+
+
+def stopped(there: Provider, deployment: Deployment, name: str) -> None:
+    allocation_stop_ask(current(name), **ANN)
+    there.states[name] = "terminated"
+    steps(deployment)
+
+
+def given_back(there: Provider, deployment: Deployment) -> None:
+    """Let the site end `one` because the guest hours of its node are over."""
+    report = there.report(deployment.pk)
+    report["Allocations"][0] |= {
+        "status": "terminated",
+        "given_back": "guest hours are over",
+        "wanted": False,
+    }
+    reports(there, deployment, report)
+    deployment_advance(deployment.pk)
+    steps(deployment)
+
+
+def test_a_launch_takes_three_parts_and_then_none(pair: Deployment, there: Provider) -> None:
+    assert there.told == ["request", "commit", "allocate", "part"]
+    assert ["Ensemble" in one.payload() for one in there.other.seen[1:]] == [True, False, False]
+    assert {key[0]: one["Leased"] for key, one in there.jobs[pair.pk].instances.items()} == {
+        "one": True,
+        "two": False,
+    }
+    asks(pair)
+    assert there.told[4:] == ["state"]
+
+
+def test_repeated_and_late_reports_change_nothing(pair: Deployment, there: Provider) -> None:
+    late = there.report(pair.pk)
+    stopped(there, pair, "one")
+    before = list(Allocation.objects.values()), Part.objects.values("generation", "observed_generation").get()
+    for report in (late, there.report(pair.pk), late):
+        assert reports(there, pair, report) == ""
+    assert (
+        list(Allocation.objects.values()),
+        Part.objects.values("generation", "observed_generation").get(),
+    ) == before
+
+
+def test_a_wish_outlasts_a_cut(pair: Deployment, there: Provider) -> None:
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 9
+    stopped(there, pair, "two")
+    assert (current("two").status, wishes(there, pair)["two", 1]) == ("running", "run")
+    there.other.failures = []
+    asks(pair)
+    assert (current("two").status, untouched("one")) == ("terminated", True)
+
+
+def test_a_site_that_does_not_reach_the_generation_is_asked_again_after_a_pause(
+    pair: Deployment, there: Provider
+) -> None:
+    there.odd["part"], there.told = there.report(pair.pk), []
+    answer = there.other.answer
+
+    def bounded(envelope: Any) -> Any:
+        assert len(there.told) < 5, "it is asked without a pause"
+        return answer(envelope)
+
+    there.other.answer = bounded
+    stopped(there, pair, "two")
+    assert (there.told, Part.objects.get().behind) == (["part"], True)
+
+
+def test_stop_and_start_are_attempts_of_one_instance(pair: Deployment, there: Provider) -> None:
+    stopped(there, pair, "two")
+    ended = there.report(pair.pk)
+    allocation_start_ask(current("two"), **ANN)
+    reports(there, pair, ended)
+    assert current("two").status == "pending", "the earlier end does not end the next attempt"
+    there.states["two"] = "running"
+    steps(pair)
+    assert (current("two").status, current("two").attempt, untouched("one")) == ("running", 2, True)
+    assert (Allocation.objects.count(), BidRequest.objects.count(), again(pair).status) == (
+        2,
+        1,
+        states.RUNNING,
+    )
+
+
+def test_the_last_instance_starts_again_in_the_same_part(here: House, there: Provider) -> None:
+    deployment = running(here, there)
+    there.status = "Completed"
+    stopped(there, deployment, "one")
+    assert (again(deployment).status, Part.objects.get().state) == (states.COMPLETED, Part.State.ENDED)
+    allocation_start_ask(current("one"), **ANN)
+    there.status, there.states = "Running", {"one": "running"}
+    steps(deployment)
+    assert (again(deployment).status, Allocation.objects.get().attempt) == (states.RUNNING, 2)
+    assert BidRequest.objects.count() == 1
+
+
+def test_a_restart_asks_for_the_next_attempt_once(pair: Deployment, there: Provider) -> None:
+    allocation_restart_ask(current("two"), **ANN)
+    steps(pair)
+    assert (there.jobs[pair.pk].instances["two", 1]["DesiredAttempt"], current("two").attempt) == (2, 2)
+    assert not current("two").restarting and untouched("one")
+
+
+def test_what_a_site_gives_back_joins_its_part_again_beside_the_other(
+    pair: Deployment, there: Provider
+) -> None:
+    given_back(there, pair)
+    assert (again(pair).status, untouched("two")) == (states.UPDATING, True)
+    bids_in(pair)
+    steps(pair)
+    assert (again(pair).status, untouched("two"), current("one").round) == (states.RUNNING, True, 2)
+    assert wishes(there, pair) == {("two", 1): "run", ("one", 2): "run"}
+
+
+def test_a_refused_addition_leaves_the_running_instance_alone(pair: Deployment, there: Provider) -> None:
+    given_back(there, pair)
+    there.refuses["commit"] = Refusal("shortage", "somebody was quicker", status=409)
+    bids_in(pair)
+    steps(pair)
+    assert (again(pair).status, untouched("two")) == (states.UPDATING, True)
+    assert "somebody was quicker" in pair.reason
+    part = Part.objects.get()
+    assert (part.state, part.behind, wishes(there, pair)["two", 1]) == (Part.State.ALLOCATED, False, "run")
+
+
+def test_of_a_lost_site_only_leased_instances_move(here: House, pair: Deployment, there: Provider) -> None:
+    take_work(here)
+    there.other.failures = [Unreachable("connect", "nobody listens")] * 99
+    silent_for(SILENT + timedelta(seconds=1))
+    assert (current("one").node, untouched("two")) == (here.node, True)
+    there.other.failures = []
+    assert reports(there, pair) == ""
+    steps(pair)
+    assert wishes(there, pair) == {("one", 1): "retire", ("two", 1): "run"}
+
+
+def test_an_instance_that_its_inbox_has_started_is_shown_as_running(
+    pair: Deployment, there: Provider
+) -> None:
+    stopped(there, pair, "two")
+    there.states["two"] = "running"
+    there.jobs[pair.pk].instances["two", 1] |= {"Desired": "run", "DesiredAttempt": 2}
+    asks(pair)
+    assert (current("two").status, current("two").stopping, Part.objects.get().behind) == (
+        "running",
+        False,
+        False,
+    )
+
+
+@pytest.mark.parametrize("ahead", [0, 5], ids=["the same generation", "a later generation"])
+def test_a_restored_orchestrator_ends_what_its_backup_does_not_know(
+    pair: Deployment, there: Provider, ahead: int
+) -> None:
+    job = there.jobs[pair.pk]
+    job.generation += ahead
+    job.instances["three", 4] = job.instances["two", 1] | {"Name": "three", "Round": 4}
+    reports(there, pair)
+    steps(pair)
+    assert wishes(there, pair) == {("one", 1): "run", ("two", 1): "run", ("three", 4): "retire"}
+    assert (untouched("one"), untouched("two"), Part.objects.get().behind) == (True, True, False)
+
+
+def test_a_restored_provider_is_told_the_part_again(pair: Deployment, there: Provider) -> None:
+    job = there.jobs[pair.pk]
+    backup = PlayedJob(job.epoch, job.generation, dict(job.instances))
+    stopped(there, pair, "two")
+    there.jobs[pair.pk], there.states["two"] = backup, "running"
+    reports(there, pair)
+    steps(pair)
+    assert (wishes(there, pair)["two", 1], current("two").status, untouched("one")) == (
+        "stop",
+        "terminated",
+        True,
+    )
+
+
+def test_what_a_restored_provider_no_longer_has_counts_as_ended(pair: Deployment, there: Provider) -> None:
+    there.jobs.clear()
+    there.refuses["state"] = Refusal("not_authorized", "it has no right to that ensemble", status=403)
+    for _ in range(2):
+        asks(pair)
+    assert (current("two").status, current("two").detail) == ("failed", "its site no longer has it")
+    assert again(pair).status == states.UPDATING  # `one` is redeployed
+
+
+def test_after_the_right_has_ended_an_instance_stops_but_does_not_start(
+    pair: Deployment, there: Provider
+) -> None:
+    there.refuses["part"] = Refusal("not_authorized", "the token has expired", status=403)
+    there.odd["shutdown"] = {"OK": True}
+    allocation_stop_ask(current("two"), **ANN)
+    steps(pair)
+    asks(pair)
+    assert there.other.seen[-2].payload() == {"Epoch": 1, "AllocName": "m.two~1"}
+    there.states["two"] = "terminated"
+    reports(there, pair)
+    allocation_start_ask(current("two"), **ANN)
+    steps(pair)
+    two = Allocation.objects.get(name="two", round=1)
+    assert (two.status, two.reason, "token has expired" in two.detail, untouched("one")) == (
+        "failed",
+        "refused",
+        True,
+        True,
+    )
+
+
+def test_a_token_for_the_earlier_messages_alone_keeps_the_part_whole(here: House, there: Provider) -> None:
+    Anchor.objects.filter(kind=Anchor.Kind.PROVIDE).delete()
+    known(here, there, *(f"/dms/deployment/{word}" for word in ("request", "commit", "allocate", "revert")))
+    Peer.objects.update(version=CHANGING)
+    selectors.forget()
+    running(here, there)
+    assert "/dms/deployment/part" not in {one.behavior for one in there.other.seen}
+    assert Part.objects.get().whole
+
+
+@whole_only
+def test_a_site_with_a_whole_part_is_asked_for_another_only_after_its_upgrade(
+    pair: Deployment, there: Provider
+) -> None:
+    assert "cannot take a second one" in refusers(pair)[there.other.did]
+    Peer.objects.update(version=CHANGING)
+    assert refusers(pair) == {}
+    stopped(there, pair, "two")
+    assert wishes(there, pair) == {("one", 1): "run", ("two", 1): "stop"}
+    assert (Part.objects.get().whole, untouched("one"), current("two").status) == (False, True, "terminated")
+
+
+@whole_only
+def test_a_site_that_is_upgraded_after_its_commit_gets_a_part_to_start(here: House, there: Provider) -> None:
+    answer = there.other.answer
+
+    def upgrades(envelope: Any) -> Any:
+        Peer.objects.update(
+            version=CHANGING if envelope.behavior.endswith("/commit") or there.committed else WHOLE
+        )
+        return answer(envelope)
+
+    there.other.answer = upgrades
+    deployment = running(here, there)
+    assert [one.behavior for one in there.other.seen[1:3]] == [
+        "/dms/deployment/commit",
+        "/dms/deployment/part",
+    ]
+    assert wishes(there, deployment) == {("one", 1): "run"}
+
+
+def test_a_successor_runs_there_only_when_it_is_prepared_and_its_predecessor_has_ended(
+    here: House, there: Provider
+) -> None:
+    old = running(here, there)
+    new = world.submit(here.node, here.root, old.ensemble, name=old.name, replace_same=True)
+    deployment_advance(new.pk)
+    bids_in(new)
+    steps(new)
+    assert (wishes(there, new), again(old).stopping) == ({("one", 1): "standby"}, False)
+    there.prepared = True
+    asks(new)
+    deployment_advance(old.pk)
+    steps(old)
+    asks(new)
+    assert (again(old).status, wishes(there, new)) == (states.SHUTTING_DOWN, {("one", 1): "standby"})
+    there.status = "Completed"
+    asks(old)
+    there.status = "Running"
+    deployment_advance(new.pk)
+    steps(new)
+    assert (again(new).status, wishes(there, new)) == (states.RUNNING, {("one", 1): "run"})
+
+
+def test_a_deleted_deployment_stays_until_its_provider_knows_that_it_may_drop_the_containers(
+    here: House, there: Provider
+) -> None:
+    execution = {"type": "docker", "image": "web:1", "keep_container": True}
+    one = world.allocation("service", executor="docker", execution=execution)
+    deployment = running(here, there, allocations={"one": one})
+    there.status = "Completed"
+    stopped(there, deployment, "one")
+    assert wishes(there, deployment) == {("one", 1): "stop"}
+    removal.deployments_delete([deployment.pk], actor="")
+    assert removal.take_away(lambda key: None) == 0
+    steps(deployment)
+    assert (wishes(there, deployment), removal.take_away(lambda key: None)) == ({("one", 1): "retire"}, 1)
+
+
+def test_messages_name_the_round_of_an_instance(
+    here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    given_back(there, pair)
+    bids_in(pair)
+    steps(pair)
+    there.odd |= {"logs": {}, "exec": {}, "results": {}}
+    for row in Allocation.objects.filter(name="one"):
+        for what in ("logs", "exec"):
+            route_to_allocation(row, what, {})
+        OfSite(row, there.other.did).find()
+        assert {one.payload()["AllocName"] for one in there.other.seen[-3:]} == {f"n.one~{row.round}"}
+    # Both may wait for their start at once.
+    Allocation.objects.filter(name="one").update(status="pending")
+    given: list[int] = []
+    monkeypatch.setattr(secrets, "secrets_given", lambda row, values: given.append(row.round))
+    path = f"{ensemble_path(pair.pk)}/secrets"
+    call = Call(identity_for_peer(there.other.did), here.node, timezone.now(), source="peer", path=path)
+    for number in (2, 1):
+        secrets.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
+    assert given == [2, 1]

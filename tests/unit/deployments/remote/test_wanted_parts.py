@@ -1,0 +1,307 @@
+"""The provider's end of a part that changes: it follows the newest message, and each instance stands alone."""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.kept import containers_kept
+from deployments.allocation.services.lifecycle import allocation_prepared
+from deployments.engine import observe, provider
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import jobs_left_alone
+from deployments.entry.behaviors import sites
+from deployments.models import Allocation, AllocationSample, Deployment, Job
+from deployments.remote import messages
+from deployments.remote.services import jobs
+from deployments.remote.services.reports import report_answered, report_due, report_heard
+from deployments.remote.services.routing import to_allocation
+from deployments.rules import states
+from deployments.rules.paths import path_at
+from node.actors.registry import Call
+from node.capability.rules.preferences import GUEST_HOURS, read
+from node.models import Node, Peer, Reservation
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import ID, Orchestrator, allocate, commit
+
+pytestmark = pytest.mark.django_db
+
+
+def rows() -> list[Any]:
+    return [
+        list(model.objects.order_by("pk").values()) for model in (Allocation, Deployment, Job, Reservation)
+    ]
+
+
+def runs(row: Allocation) -> bool:
+    return (row.status, row.attempt, row.stopping) == ("running", 1, False)
+
+
+def silent_for(seconds: float) -> None:
+    Job.objects.update(confirmed_at=timezone.now() - timedelta(seconds=seconds))
+    for key in jobs_left_alone(timezone.now()):
+        deployment_advance(key)
+
+
+def test_an_instance_holds_room_and_starts_only_when_it_is_to_run(site: Orchestrator) -> None:
+    site.hold("one")
+    assert (site.job.status, site.row("one").execution_id, Reservation.objects.count()) == (
+        states.COMMITTING,
+        "",
+        1,
+    )
+    site.wish("run", "one").send(environment={"DMS_TWO_HOST": "h"})
+    assert site.row("one").execution_id
+    assert site.row("one").spec["execution"]["params"]["environment"] == ["DMS_TWO_HOST=h"]
+    assert report_answered(ID, timezone.now()).generation == 2
+
+
+def test_repeated_late_and_reordered_parts_change_nothing(site: Orchestrator) -> None:
+    site.run("one")
+    site.run("two", number=2)
+    site.stop("one")
+    site.start("one")
+    before = rows()
+    for message in random.Random(1).sample(site.sent * 2, 2 * len(site.sent)):
+        provider.part_accept(site.site, message, timezone.now())
+    assert rows() == before
+
+
+def test_a_part_that_skips_generations_leads_to_the_same_job(site: Orchestrator) -> None:
+    site.hold("one", "two")
+    site.wish("run", "one", "two").message()  # it is lost
+    site.wish("stop", "one").send()
+    site.start("one", environment={"DMS_TWO_HOST": "h"})
+    one = site.row("one")
+    assert (one.status, one.attempt, one.spec["execution"]["params"]["environment"]) == (
+        "pending",
+        1,
+        ["DMS_TWO_HOST=h"],
+    )
+    assert site.row("two").execution_id
+
+
+def test_a_second_ensemble_node_joins_a_job_that_runs(site: Orchestrator) -> None:
+    site.run("one")
+    neighbour = Allocation.objects.filter(name="one").values().get()
+    site.run("two", number=2)
+    assert Allocation.objects.filter(name="one").values().get() == neighbour
+    assert (site.job.status, runs(site.row("two", 2)), Job.objects.count()) == (states.RUNNING, True, 1)
+
+
+def test_a_refused_addition_leaves_the_job_as_it_was(site: Orchestrator) -> None:
+    site.run("one")
+    site.bid(2, "two")
+    Node.objects.update(draining_at=timezone.now())
+    before = rows()
+    with pytest.raises(Refusal, match="no new work"):
+        site.wish("hold", "two", number=2).send()
+    assert rows() == before
+
+
+def test_an_addition_that_is_not_started_in_time_ends_alone(site: Orchestrator) -> None:
+    site.run("one")
+    site.hold("two", number=2)
+    Job.objects.update(committed_until=timezone.now() - timedelta(seconds=1))
+    silent_for(0)
+    assert "commit expired" in site.report()["two", 2].given_back
+    assert (runs(site.row("one")), site.job.status, Reservation.objects.count()) == (True, states.RUNNING, 1)
+
+
+@pytest.mark.parametrize("names", [("one", "two"), ("one",)], ids=["beside another", "the last"])
+def test_a_stopped_instance_starts_again_as_its_next_attempt(
+    site: Orchestrator, names: tuple[str, ...]
+) -> None:
+    site.run(*names)
+    site.stop("one")
+    assert Reservation.objects.count() == len(names) - 1
+    assert site.job.status == (states.RUNNING if "two" in names else states.COMPLETED)
+    site.start("one")
+    world.started(site.row("one"))
+    assert (deployment_advance(ID), site.row("one").attempt) == (states.RUNNING, 2)
+    assert Allocation.objects.count() == Reservation.objects.count() == len(names)
+
+
+def test_a_job_that_is_ending_asks_for_the_start_again_later(site: Orchestrator) -> None:
+    site.run("one", "two")
+    site.wish("stop", "one", "two").send()
+    world.ended(site.row("one"), "stopped", None)
+    with pytest.raises(Refusal) as refused:
+        site.start("one")
+    assert refused.value.code == "previous_epoch_ending"
+
+
+def test_only_leased_instances_end_with_the_lease(site: Orchestrator) -> None:
+    site.run("one", leased=True)
+    site.run("two", number=2)
+    silent_for(21)
+    assert "was silent" in site.report()["one", 1].given_back
+    assert (site.row("one").stopping, runs(site.row("two", 2)), site.job.stopping) == (True, True, False)
+
+
+def test_what_was_given_back_stays_ended_whatever_a_later_part_says(site: Orchestrator) -> None:
+    site.run("one", leased=True)
+    site.run("two", number=2)
+    silent_for(21)
+    world.ended(site.row("one"), "stopped", None)
+    site.start("one")
+    assert (site.row("one").status, site.row("one").attempt) == ("terminated", 1)
+
+
+def test_a_part_that_starts_nothing_leaves_the_lease_as_it_is(site: Orchestrator) -> None:
+    """The orchestrator is back from a planned absence, for which it had given a long lease."""
+    site.run("one", "two", leased=True)
+    Job.objects.update(lease_s=600, confirmed_at=timezone.now() - timedelta(seconds=300))
+    site.wish("stop", "two").send()
+    assert runs(site.row("one"))
+
+
+@pytest.fixture
+def second(site: Orchestrator) -> Node:
+    """A second node of the provider, on which `one` runs. `two` runs on the first one."""
+    site.run("two")
+    made = world.make_node()
+    replace(site, node=made).bid(2, "one")
+    site.wish("hold", "one", number=2, peer=made.peer_id).send()
+    site.wish("run", "one", number=2).send()
+    world.started(site.row("one", 2))
+    deployment_advance(ID)
+    return made
+
+
+def test_a_lost_node_takes_only_its_own_instances_from_the_job(site: Orchestrator, second: Node) -> None:
+    Node.objects.filter(pk=second.pk).update(lost_at=timezone.now() - timedelta(hours=1))
+    deployment_advance(ID)
+    one = site.report()["one", 2]
+    assert (one.observed.status, "is lost" in one.given_back) == ("failed", True)
+    assert (runs(site.row("two")), site.job.stopping) == (True, False)
+
+
+def test_the_end_of_guest_hours_takes_only_that_node_from_the_job(
+    site: Orchestrator, second: Node
+) -> None:
+    today = timezone.now()
+    later = {"from": f"{today + timedelta(hours=2):%H:%M}", "to": f"{today + timedelta(hours=3):%H:%M}"}
+    Node.objects.filter(pk=second.pk).update(preferences=read({GUEST_HOURS: {"zone": "UTC", "open": [later]}})[0])
+    deployment_advance(ID)
+    assert second.name in site.report()["one", 2].given_back
+    assert (site.row("one", 2).stopping, runs(site.row("two")), site.job.stopping) == (True, True, False)
+
+
+def test_a_successor_never_starts_before_the_job_of_its_predecessor_has_ended(site: Orchestrator) -> None:
+    site.tree["allocations"]["one"]["resources"]["cpu"]["cores"] = 2  # the whole node
+    site.run("one")
+    new = Orchestrator(site.site, site.node, site.tree, key="cd" * 32)
+    new.bid(1, "one", Predecessors=[ID])
+    new.wish("hold", "one").send()
+    new.wish("standby", "one").send()
+    assert new.report()["one", 1].observed.prepared_at is None
+    allocation_prepared(new.row("one"))
+    assert new.report()["one", 1].observed.prepared_at is not None
+    new.wish("run", "one").send()  # too early
+    assert (runs(site.row("one")), new.row("one").execution_id) == (True, "")
+    site.wish("stop", "one").send()
+    deployment_advance(new.key)
+    assert new.row("one").execution_id == ""
+    world.ended(site.row("one"), "stopped", None)
+    deployment_advance(ID)
+    deployment_advance(new.key)
+    assert new.row("one").execution_id and world.started(new.row("one"))
+
+
+def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site: Orchestrator) -> None:
+    site.run("one")
+    site.hold("one", number=2)
+    del site.wishes["one", 1]
+    site.wish("run", "one", number=2).send()
+    assert (site.row("one").stopping, site.row("one", 2).execution_id) == (True, "")
+    world.ended(site.row("one"), "stopped", None)
+    deployment_advance(ID)
+    assert (site.row("one", 2).pk.endswith("~2"), site.row("one", 2).attempt) == (True, 2)
+    assert list(site.report()) == [("one", 2)]
+
+
+def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -> None:
+    site.run("one")
+    site.hold("one", number=2)
+    site.wish("standby", "one", number=2).send()
+    found = [jobs.instance_of(site.site, ID, 1, name).round for name in ("n.one", "n.one~1", "n.one~2")]
+    assert found == [1, 1, 2]
+    for name in ("n.one~3", "n.one~x", f"n.one~{2**70}"):
+        with pytest.raises(Refusal) as refused:
+            jobs.instance_of(site.site, ID, 1, name)
+        assert refused.value.status == 404
+    assert to_allocation(site.row("one", 2).pk, "/dms/allocation/logs", {})[1]["AllocName"] == "n.one~2"
+    AllocationSample.objects.create(allocation=site.row("one"), ram_used_bytes=7)
+    call = Call(site.site, site.node, timezone.now(), source="peer", path=path_at(ID, "stats"))
+    for name, used in (("", [7]), ("n.one~1", [7]), ("n.one~2", [])):
+        usage = sites.allocation_usage(call, messages.UsageRequest(epoch=1, alloc_name=name))
+        assert [one["ram_used_bytes"] for one in usage.samples] == used
+
+
+def test_a_whole_job_goes_on_untouched_when_its_orchestrator_is_upgraded(site: Orchestrator) -> None:
+    site.bid(1, "one", "two")
+    commit(site.site, site.node, site.tree)
+    allocate(site.site, lease_s=20)
+    for name in ("one", "two"):
+        world.started(site.row(name))
+    assert report_answered(ID, timezone.now()).generation is None
+    site.generation = 4
+    site.wish("run", "one", leased=True).wish("run", "two", leased=False).send()
+    assert (runs(site.row("one")), runs(site.row("two")), report_answered(ID, timezone.now()).generation) == (
+        True,
+        True,
+        5,
+    )
+    silent_for(21)
+    assert (site.row("one").stopping, runs(site.row("two"))) == (True, True)
+
+
+def test_a_whole_commit_is_started_by_a_part_after_an_upgrade(site: Orchestrator) -> None:
+    site.bid(1, "one", "two")
+    commit(site.site, site.node, site.tree)
+    site.wish("run", "one", "two").send()
+    assert Allocation.objects.exclude(execution_id="").count() == Reservation.objects.count() == 2
+
+
+def test_a_restored_provider_starts_nothing_that_it_does_not_know(site: Orchestrator) -> None:
+    """Its backup has `one`, which has moved since, and lacks `two`."""
+    site.run("one")
+    site.wishes, site.generation = {}, 9
+    site.wish("run", "two", number=2).send()
+    assert (list(site.report()), site.row("one").stopping) == ([("one", 1)], True)
+
+
+def test_a_part_for_a_job_that_is_not_here_is_refused(site: Orchestrator) -> None:
+    with pytest.raises(Refusal) as refused:
+        site.wish("run", "one").send()
+    assert (refused.value.code, Deployment.objects.count()) == ("not_found", 0)
+
+
+def test_a_late_answer_to_a_report_does_not_end_what_is_wanted_again(site: Orchestrator) -> None:
+    site.run("one")
+    report = report_due(ID, timezone.now()) or pytest.fail("a report is due")
+    site.send()
+    report_heard(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
+    assert not site.job.stopping
+    report = report_due(ID, timezone.now()) or pytest.fail("a report is due")
+    report_heard(report, messages.Wanted(wanted=False), timezone.now(), timezone.now())
+    assert site.job.stopping
+
+
+def test_a_kept_container_goes_when_its_instance_is_left_out(site: Orchestrator) -> None:
+    Peer.objects.create(did=site.site.did, version="0.3.0")
+    execution = {"type": "docker", "image": "web:1", "keep_container": True}
+    site.tree["allocations"]["one"] |= {"executor": "docker", "execution": execution}
+    site.run("one")
+    site.stop("one")
+    assert containers_kept().count() == 1
+    site.wishes = {}
+    site.send()
+    assert (containers_kept().count(), site.job.status) == (0, states.COMPLETED)
