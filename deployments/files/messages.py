@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import ASKED_MAX
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES, DIGEST, PATH_MAX, SIZE_MAX
 from deployments.formats.repository import ADDRESS_MAX
-from deployments.remote.messages import OfAllocation
+from deployments.remote.allocation_messages import OfAllocation
 from node.actors.rules.message import Message
 
 Digest = Annotated[str, StringConstraints(pattern=f"^{DIGEST.pattern}$")]

@@ -11,7 +11,7 @@ from deployments.allocation.instances import log_holder
 from deployments.engine.wishes import allocation_start_ask
 from deployments.inbox.answers import check_known, health_of, log_part, usage_of
 from deployments.models import Allocation
-from deployments.remote import messages
+from deployments.remote import allocation_messages as messages
 from deployments.remote.services.routing import OWN_INBOX, route_to_allocation, site_of
 from deployments.selectors import allocation_of, allocations_visible_to, deployment_get, with_id
 from node.actors.registry import Call, behavior

@@ -56,10 +56,10 @@ def jobs(identity: Identity) -> list[Job]:
         .defer("spec")
         .order_by("-created_at", "id")[: SHOWN * 5]
     )
-    found: dict[tuple[str, str], Job] = {}
+    by_node: dict[tuple[str, str], Job] = {}
     for row in rows:
-        found.setdefault((row.deployment_id, str(row.node_id)), Job(row)).allocations.append(row)
-    listed = list(found.values())[:SHOWN]
+        by_node.setdefault((row.deployment_id, str(row.node_id)), Job(row)).allocations.append(row)
+    listed = list(by_node.values())[:SHOWN]
     names = SiteNames()
     for job in listed:
         job.site = names.name(job.first.deployment.site)
@@ -99,7 +99,7 @@ def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | Non
 
 def nodes_of(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:
     """Return the instances that each part has now, by their ensemble nodes."""
-    found: dict[int, dict[str, list[Allocation]]] = {part.pk: {} for part in parts}
+    by_part: dict[int, dict[str, list[Allocation]]] = {part.pk: {} for part in parts}
     keys = {(part.deployment_id, part.site): part.pk for part in parts}
     rows = Allocation.objects.filter(deployment__in={part.deployment_id for part in parts}).exclude(
         node__site=""
@@ -107,5 +107,5 @@ def nodes_of(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:
     kept = rows.filter(Q(current=True) | ~Q(desired=states.Desired.RETIRE)).select_related("node")
     for row in kept.only("deployment", "ensemble_node", "name", "ports", "host", "node__site"):
         if (key := keys.get((row.deployment_id, row.node.site))) is not None:
-            found[key].setdefault(row.ensemble_node, []).append(row)
-    return found
+            by_part[key].setdefault(row.ensemble_node, []).append(row)
+    return by_part

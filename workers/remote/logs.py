@@ -61,14 +61,14 @@ def pull(allocation: Allocation, query: LogQuery, cursor: str) -> Pulled:
         for name, at in (("Since", query.since), ("Until", query.until))
         if at is not None
     }
-    said = route_to_allocation(allocation, "logs", wanted).payload
+    answer = route_to_allocation(allocation, "logs", wanted).payload
     try:
         return Pulled(
-            unpack(str(said["Data"]), MOST_BYTES),
-            str(said["Cursor"]),
-            bool(said["EOF"]),
-            [int(number) for number in said.get("Attempts") or ()],
-            bool(said.get("Waited")),
+            unpack(str(answer["Data"]), MOST_BYTES),
+            str(answer["Cursor"]),
+            bool(answer["EOF"]),
+            [int(number) for number in answer.get("Attempts") or ()],
+            bool(answer.get("Waited")),
         )
     except (KeyError, ValueError, TypeError) as fault:
         raise Unreachable("http", f"the answer is not a part of a log: {fault}") from None

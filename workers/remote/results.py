@@ -82,17 +82,17 @@ class OfSite:
     def find(self) -> Found:
         """Ask what there is."""
         try:
-            said = next(self._asks([(0, 0)]))
+            answer = next(self._asks([(0, 0)]))
         except Refusal as refusal:
             if refusal.code != "not_found" or self._peer is None:
                 raise
             return Found(left_out=("the site that ran it no longer has its results",))
         return Found(
-            str(said.get("Version") or ""),
-            int(said.get("Bytes") or 0),
-            tuple(str(text)[:PATH_MAX] for text in said.get("Places") or ())[:TEXTS_MAX],
-            tuple(str(text)[:PATH_MAX] for text in said.get("LeftOut") or ())[:TEXTS_MAX],
-            said.get("Awaited") is True,
+            str(answer.get("Version") or ""),
+            int(answer.get("Bytes") or 0),
+            tuple(str(text)[:PATH_MAX] for text in answer.get("Places") or ())[:TEXTS_MAX],
+            tuple(str(text)[:PATH_MAX] for text in answer.get("LeftOut") or ())[:TEXTS_MAX],
+            answer.get("Awaited") is True,
         )
 
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
@@ -102,9 +102,9 @@ class OfSite:
             wanted = [
                 (at, min(BUNDLE_CHUNK_BYTES, ends - at)) for at in range(offset, ends, BUNDLE_CHUNK_BYTES)
             ]
-            for (_, size), said in zip(wanted, self._asks(wanted), strict=True):
-                data = base64.b64decode(str(said.get("Data") or ""))
-                if said.get("Version") != found.version or len(data) != size:
+            for (_, size), answer in zip(wanted, self._asks(wanted), strict=True):
+                data = base64.b64decode(str(answer.get("Data") or ""))
+                if answer.get("Version") != found.version or len(data) != size:
                     raise Refusal("results_changed", "the results changed on their way", status=409)
                 yield data
             offset = ends
@@ -136,8 +136,8 @@ class OfNode:
 
     def find(self) -> Found:
         """Ask what there is."""
-        said = json.loads(b"".join(self._pipe(-1)))
-        return Found(said["version"], said["size"])
+        answer = json.loads(b"".join(self._pipe(-1)))
+        return Found(answer["version"], answer["size"])
 
     def read(self, found: Found, offset: int) -> Iterator[bytes]:
         """Yield the bytes as they come."""
@@ -222,10 +222,10 @@ def _fetch(allocation: Allocation, source: Source) -> None:
         _give_up(folder, source, found)
         return
     if found.size > NUMBERS.results_max_bytes + BUNDLE_CHUNK_BYTES:
-        said = (
+        message = (
             f"they have {show_bytes(found.size)}, and this site takes {show_bytes(NUMBERS.results_max_bytes)}"
         )
-        _give_up(folder, source, found, said, *map(still_held, filter(None, found.places)))
+        _give_up(folder, source, found, message, *map(still_held, filter(None, found.places)))
         return
     part = folder / f".results-{int(found.version)}"
     with part.open("ab") as file:

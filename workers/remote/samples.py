@@ -60,7 +60,7 @@ class RemoteSampler:
 
     def _running(self) -> list[tuple[Part, dict[str, Allocation]]]:
         """Return the parts with running allocations, and these by id."""
-        found = []
+        running = []
         for part in Part.objects.filter(state=Part.State.ALLOCATED).order_by("pk"):
             rows = Allocation.objects.filter(
                 deployment=part.deployment_id,
@@ -69,53 +69,53 @@ class RemoteSampler:
             )
             by_id = {row.pk: row for row in rows.defer("spec")}
             if by_id:
-                found.append((part, by_id))
-        return found
+                running.append((part, by_id))
+        return running
 
     def _samples(
-        self, rows: Mapping[str, Allocation], said: Mapping[str, Any], now: datetime
+        self, rows: Mapping[str, Allocation], usage: Mapping[str, Any], now: datetime
     ) -> Iterator[AllocationSample]:
         by_name = {str(row): row for row in rows.values()}
         # Samples are compared by the time of the other site's clock, and stored with the time of this one's.
-        there = datetime.fromisoformat(said["Now"])
-        for told in said["Samples"]:
-            row = by_name.get(str(told["allocation"]))
+        there = datetime.fromisoformat(usage["Now"])
+        for sample in usage["Samples"]:
+            row = by_name.get(str(sample["allocation"]))
             if row is None:
                 continue
             before = cache.get(f"remote-sample:{row.pk}")
-            if before is not None and before[0] == told["at"]:
+            if before is not None and before[0] == sample["at"]:
                 continue
-            age = max(there - datetime.fromisoformat(told["at"]), timedelta())
+            age = max(there - datetime.fromisoformat(sample["at"]), timedelta())
             if age > timedelta(seconds=3 * NUMBERS.allocation_sample_s):
                 continue
             at = now - age
             cache.set(
-                f"remote-sample:{row.pk}", [told["at"], at.isoformat()], NUMBERS.allocation_samples_step_s
+                f"remote-sample:{row.pk}", [sample["at"], at.isoformat()], NUMBERS.allocation_samples_step_s
             )
-            percent = told.get("cpu_percent")
+            percent = sample.get("cpu_percent")
             yield AllocationSample(
                 allocation_id=row.pk,
                 at=at,
-                attempt=_count(told["attempt"]),
+                attempt=_count(sample["attempt"]),
                 kept=is_kept(at, datetime.fromisoformat(before[1]) if before else None),
                 cpu_percent=None if percent is None else float(percent),
-                ram_used_bytes=_count(told.get("ram_used_bytes") or 0),
-                pids=_count(told.get("pids") or 0) % 2**31,
-                gpus=list(_gpus(told.get("gpus"))),
-                **{name: None if told.get(name) is None else _count(told[name]) for name in OPTIONAL},
+                ram_used_bytes=_count(sample.get("ram_used_bytes") or 0),
+                pids=_count(sample.get("pids") or 0) % 2**31,
+                gpus=list(_gpus(sample.get("gpus"))),
+                **{name: None if sample.get(name) is None else _count(sample[name]) for name in OPTIONAL},
             )
 
 
-def _gpus(told: Any) -> Iterator[dict[str, Any]]:
+def _gpus(listed: Any) -> Iterator[dict[str, Any]]:
     """Yield the known figures of each GPU, without other members of the answer."""
-    for one in told[:GPUS_MAX] if isinstance(told, list) else ():
+    for one in listed[:GPUS_MAX] if isinstance(listed, list) else ():
         figures = {name: one.get(name) for name in OF_GPU}
         known = {name: value if isinstance(value, int | float) else None for name, value in figures.items()}
         yield {"model": str(one.get("model", ""))[:100]} | known
 
 
 def _count(value: Any) -> int:
-    found = int(value)
-    if not 0 <= found < INTEGER_MAX:
-        raise ValueError(f"{found} is no count")
-    return found
+    count = int(value)
+    if not 0 <= count < INTEGER_MAX:
+        raise ValueError(f"{count} is no count")
+    return count

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from capabilities.rules.refusal import not_found
 from deployments.outside import Command
-from deployments.remote.messages import Done
+from deployments.remote.allocation_messages import Done
 from deployments.rules.browsing import path_checked
 from deployments.volume.messages import VolumeFilesResponse
 from deployments.volume.remote import messages

@@ -133,6 +133,6 @@ def stop_grace_s(allocation: Allocation, now: datetime, usual_s: float) -> float
 def jobs_due(now: datetime) -> list[str]:
     """Return the jobs whose reports are due."""
     due = Job.objects.filter(over=False, next_at__lte=now).order_by("next_at")
-    found = due.values_list("pk", "site")[:1000]
-    ended = site_context().ended if found else ()
-    return [pk for pk, site in found if site not in ended]
+    jobs = due.values_list("pk", "site")[:1000]
+    ended = site_context().ended if jobs else ()
+    return [pk for pk, site in jobs if site not in ended]

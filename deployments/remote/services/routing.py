@@ -13,7 +13,7 @@ from typing import Any, Final
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation, Deployment, Job, Part
-from deployments.remote.messages import OfAllocation
+from deployments.remote.allocation_messages import OfAllocation
 from deployments.remote.rules.parts import name_between_sites
 from deployments.rules.paths import ensemble_path, path_at
 from deployments.selectors import with_id
@@ -39,8 +39,8 @@ class Routed:
 
 def site_of(allocation: Allocation) -> str:
     """Return the DID of the site that runs an allocation; empty for this site."""
-    found = Node.known.filter(pk=allocation.node_id).values_list("site", flat=True).first()
-    return found or ""
+    site = Node.known.filter(pk=allocation.node_id).values_list("site", flat=True).first()
+    return site or ""
 
 
 def naming(allocation: Allocation, agreement: Part | Job) -> OfAllocation:
@@ -142,15 +142,15 @@ def to_allocation(inbox: str, behavior: str, payload: Payload) -> tuple[str, Pay
     given = dict(payload) if isinstance(payload, Mapping) else {}
     job = Job.objects.filter(pk=row.deployment_id).first()
     behaviors = OWN_BEHAVIORS if job is None else JOB_BEHAVIORS
-    found = behaviors.get(behavior)
-    if found is None:
+    target = behaviors.get(behavior)
+    if target is None:
         raise _unknown("allocation", behavior, behaviors)
     if job is not None:
         name = naming(row, job).alloc_name
-        return path_at(row.deployment_id, found), {"Epoch": job.epoch} | given | {"AllocName": name}
-    if found.startswith(OWN_INBOX):
-        return found, given | {"Epoch": 0, "AllocName": inbox}
-    return found, {"ID": row.deployment_id, "AllocationName": str(row)}
+        return path_at(row.deployment_id, target), {"Epoch": job.epoch} | given | {"AllocName": name}
+    if target.startswith(OWN_INBOX):
+        return target, given | {"Epoch": 0, "AllocName": inbox}
+    return target, {"ID": row.deployment_id, "AllocationName": str(row)}
 
 
 def _unknown(what: str, behavior: str, known: Iterable[str]) -> Refusal:

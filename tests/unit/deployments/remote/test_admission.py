@@ -19,10 +19,11 @@ from capabilities.selectors import site_identity
 from capabilities.services import grant
 from deployments.engine import admission
 from deployments.engine.advance import deployment_advance
-from deployments.entry.behaviors import sites
+from deployments.entry.behaviors import site_allocations
 from deployments.models import Allocation, Deployment, Version
 from deployments.quota.services import quota_set, used_by
-from deployments.remote.messages import OfAllocation, PartRequest
+from deployments.remote.allocation_messages import OfAllocation
+from deployments.remote.messages import PartRequest
 from deployments.rules.paths import path_at
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.services.stop import overdue_stop
@@ -88,7 +89,11 @@ def test_a_later_ensemble_changes_nothing_that_an_instance_runs(site: Orchestrat
     site.stop("one")
     site.start("one")
     then = request_of(site.row("one"), make_folders=False)
-    assert (then.params, then.scripts, then.cpu_centicores) == (first.params, first.scripts, first.cpu_centicores)
+    assert (then.params, then.scripts, then.cpu_centicores) == (
+        first.params,
+        first.scripts,
+        first.cpu_centicores,
+    )
 
 
 def test_the_quota_counts_the_instances_and_not_the_latest_ensemble(site: Orchestrator) -> None:
@@ -155,7 +160,9 @@ def test_an_ended_instance_starts_again_only_where_the_node_would_bid(
     assert (Reservation.objects.filter(deployment_id=ID).count(), site.row("two").stopping) == (1, False)
 
 
-@pytest.mark.parametrize("handler", [sites.allocation_begun, sites.allocation_restarted])
+@pytest.mark.parametrize(
+    "handler", [site_allocations.allocation_begun, site_allocations.allocation_restarted]
+)
 def test_the_right_to_an_ensemble_alone_starts_no_ended_instance(site: Orchestrator, handler: Any) -> None:
     site.run("one", "two")
     site.stop("one")

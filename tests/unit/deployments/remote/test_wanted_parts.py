@@ -13,12 +13,13 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.kept import containers_kept
 from deployments.allocation.services.lifecycle import allocation_prepared
-from deployments.engine import observe, provider
+from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
-from deployments.entry.behaviors import sites
+from deployments.entry.behaviors import site_allocations
 from deployments.models import Allocation, AllocationSample, Deployment, Job
 from deployments.remote import messages
+from deployments.remote.allocation_messages import UsageRequest
 from deployments.remote.services import jobs
 from deployments.remote.services.reports import report_answered, report_due, report_heard
 from deployments.remote.services.routing import to_allocation
@@ -183,12 +184,12 @@ def test_a_lost_node_takes_only_its_own_instances_from_the_job(site: Orchestrato
     assert (runs(site.row("two")), site.job.stopping) == (True, False)
 
 
-def test_the_end_of_guest_hours_takes_only_that_node_from_the_job(
-    site: Orchestrator, second: Node
-) -> None:
+def test_the_end_of_guest_hours_takes_only_that_node_from_the_job(site: Orchestrator, second: Node) -> None:
     today = timezone.now()
     later = {"from": f"{today + timedelta(hours=2):%H:%M}", "to": f"{today + timedelta(hours=3):%H:%M}"}
-    Node.objects.filter(pk=second.pk).update(preferences=read({GUEST_HOURS: {"zone": "UTC", "open": [later]}})[0])
+    Node.objects.filter(pk=second.pk).update(
+        preferences=read({GUEST_HOURS: {"zone": "UTC", "open": [later]}})[0]
+    )
     deployment_advance(ID)
     assert second.name in site.report()["one", 2].given_back
     assert (site.row("one", 2).stopping, runs(site.row("two")), site.job.stopping) == (True, True, False)
@@ -241,7 +242,7 @@ def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -
     AllocationSample.objects.create(allocation=site.row("one"), ram_used_bytes=7)
     call = Call(site.site, site.node, timezone.now(), source="peer", path=path_at(ID, "stats"))
     for name, used in (("", [7]), ("n.one~1", [7]), ("n.one~2", [])):
-        usage = sites.allocation_usage(call, messages.UsageRequest(epoch=1, alloc_name=name))
+        usage = site_allocations.allocation_usage(call, UsageRequest(epoch=1, alloc_name=name))
         assert [one["ram_used_bytes"] for one in usage.samples] == used
 
 
