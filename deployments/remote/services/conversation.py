@@ -194,8 +194,9 @@ def _note_refusal(part: Part, message: Due, refusal: Refusal, now: datetime) -> 
         row.update(problem=part.problem | {FORBIDDEN: True})
     if refusal.code == "not_found":
         gone(instances_of(part), now)
-    elif refusal.status < 500 and not part.tries:  # after a try without an answer, they may have begun
-        unbegun = instances_of(part).filter(generation__gt=part.observed_generation, execution_id="")
+    elif refusal.status < 500 and not part.tries:
+        # An earlier generation, or a try without an answer, may have started an instance.
+        unbegun = instances_of(part).filter(generation=part.generation, execution_id="")
         allocations_write_off(unbegun.filter(desired__in=states.WANTED), REFUSED, detail, now)
     unreconciled(part.deployment)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
@@ -66,7 +66,8 @@ class Orchestrator:
     sent: list[PartRequest] = field(default_factory=list)
 
     def bid(self, number: int, *names: str, **more: Any) -> None:
-        ensemble = only(world.parse_or_refuse(self.tree)[0], names)
+        whole, _ = world.parse_or_refuse(self.tree)
+        ensemble = replace(only(whole, names), max_runtime_ns=whole.max_runtime_ns)
         request_answer(self.site, Requested.of(ensemble).document(self.key, number) | more, timezone.now())
 
     def wish(self, desired: str, *names: str, number: int = 1, **more: Any) -> Orchestrator:

@@ -38,7 +38,6 @@ PORTS = {"one": [{"public": 20001, "private": 80, "protocol": "tcp"}]}
 # The releases of a site that knows only whole parts, and of one that can change them.
 WHOLE, CHANGING = "0.2.0", "0.3.0"
 whole_only = pytest.mark.parametrize("release", [WHOLE])
-changing_only = pytest.mark.parametrize("release", [CHANGING])
 
 
 @pytest.fixture(name="release", params=[WHOLE, CHANGING])

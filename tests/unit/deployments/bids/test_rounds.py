@@ -23,7 +23,7 @@ from deployments.rules import states
 from deployments.rules.failures import NODE_LOST
 from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
-from tests.unit.deployments.played_site import Provider, again, bids_in, steps, submitted
+from tests.unit.deployments.played_site import CHANGING, WHOLE, Provider, again, bids_in, steps, submitted
 from tests.unit.deployments.world import parse_or_refuse
 from tests.unit.node.doorway import House
 from tests.unit.node.other_site import Other
@@ -100,6 +100,7 @@ def test_a_round_of_what_is_wanted_no_more_asks_nobody(here: House, there: Provi
     assert (there.told, BidRequest.objects.get().closed_at is None) == ([], False)
 
 
+@pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
     here: House, there: Provider
 ) -> None:
@@ -160,6 +161,7 @@ def test_who_lets_others_wait_for_a_bid_takes_no_time_from_measuring(here: House
     assert (link["error"], link["rtt_ms"] is None) == ("", False)
 
 
+@pytest.mark.parametrize("release", [WHOLE, CHANGING])
 def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_take(
     here: House, there: Provider
 ) -> None:

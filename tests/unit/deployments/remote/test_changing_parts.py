@@ -86,7 +86,8 @@ def stopped(there: Provider, deployment: Deployment, name: str) -> None:
 def given_back(there: Provider, deployment: Deployment) -> None:
     """Let the site end `one` because the guest hours of its node are over."""
     report = there.report(deployment.pk)
-    report["Allocations"][0] |= {
+    (one,) = (row for row in report["Allocations"] if row["name"] == "one")
+    one |= {
         "status": "terminated",
         "given_back": "guest hours are over",
         "wanted": False,
