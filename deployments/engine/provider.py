@@ -186,8 +186,10 @@ def _again(
     invoker: Identity, deployment: Deployment, asked: PartRequest, rows: Sequence[Allocation], now: datetime
 ) -> None:
     """Ask for the next attempts. The attempt of an ended instance fails if that gets no room."""
+    if rows and deployment.stopping and deployment.completed_at is None:
+        raise jobs.ending(asked.epoch)
     for row in rows:
-        if row.status not in ALLOCATION_TERMINAL and row.execution_id and not deployment.stopping:
+        if row.status not in ALLOCATION_TERMINAL and row.execution_id:
             instances.again(deployment, row, f"asked for by {invoker}", now)
     ended = [row for row in rows if row.status in ALLOCATION_TERMINAL and not deployment.delete_wanted]
     if not ended:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -17,6 +18,8 @@ from deployments.bids.services.rounds import refusers
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
 from deployments.entry.behaviors import secrets
+from deployments.files import behaviors as files
+from deployments.files.messages import JobPartsRequest
 from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.remote.rules.leases import SILENT
 from deployments.remote.services.routing import route_to_allocation
@@ -384,3 +387,35 @@ def test_messages_name_the_round_of_an_instance(
     for number in (2, 1):
         secrets.ensemble_secrets(call, AllocationSecretsRequest(epoch=1, alloc_name=f"n.one~{number}"))
     assert given == [2, 1]
+
+
+def test_files_go_to_an_instance_that_stands_by_but_not_to_one_that_has_ended(
+    here: House, pair: Deployment, there: Provider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    digest = "ab" * 32
+    store = SimpleNamespace(holds=lambda bundle, chunk: True, read=lambda chunk: b"data")
+    monkeypatch.setattr(files, "store_with", lambda owner, bundle: store)
+    spec = {"execution": {"params": {"files": [{"bundle": digest}]}}}
+    Allocation.objects.filter(name="one").update(
+        spec=spec, current=False, desired="standby", status="pending"
+    )
+    path = f"{ensemble_path(pair.pk)}/files"
+    call = Call(identity_for_peer(there.other.did), here.node, timezone.now(), source="peer", path=path)
+    asked = JobPartsRequest(epoch=1, bundle=digest, chunks=[digest])
+    assert len(files.ensemble_files(call, asked).chunks) == 1
+    Allocation.objects.filter(name="one").update(status="terminated")
+    with pytest.raises(Refusal, match="not found"):
+        files.ensemble_files(call, asked)
+
+
+def test_a_start_takes_back_the_stop_of_the_last_instance(here: House, there: Provider) -> None:
+    deployment = running(here, there)
+    allocation_stop_ask(current("one"), **ANN)
+    steps(deployment)
+    allocation_start_ask(current("one"), **ANN)
+    ended = there.report(deployment.pk, Status="Completed")
+    ended["Allocations"][0]["status"] = "terminated"
+    reports(there, deployment, ended)
+    steps(deployment)
+    row = Allocation.objects.get()
+    assert (again(deployment).status, row.status, row.attempt) == (states.RUNNING, "running", 2)

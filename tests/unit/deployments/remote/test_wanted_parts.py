@@ -129,12 +129,21 @@ def test_a_stopped_instance_starts_again_as_its_next_attempt(
     assert Allocation.objects.count() == Reservation.objects.count() == len(names)
 
 
-def test_a_job_that_is_ending_asks_for_the_start_again_later(site: Orchestrator) -> None:
+def test_a_start_takes_back_a_stop_that_is_not_over(site: Orchestrator) -> None:
+    site.run("one", "two")
+    site.wish("stop", "one").send()
+    site.start("one")
+    world.ended(site.row("one"), "stopped", None)
+    assert (site.row("one").status, site.row("one").attempt) == ("pending", 2)
+
+
+@pytest.mark.parametrize("name", ["one", "two"], ids=["it has stopped", "it is stopping"])
+def test_a_job_that_is_ending_asks_for_the_start_again_later(site: Orchestrator, name: str) -> None:
     site.run("one", "two")
     site.wish("stop", "one", "two").send()
     world.ended(site.row("one"), "stopped", None)
     with pytest.raises(Refusal) as refused:
-        site.start("one")
+        site.start(name)
     assert refused.value.code == "previous_epoch_ending"
 
 
