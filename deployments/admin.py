@@ -14,10 +14,9 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin, one_of
 from capabilities.caller import identity_of
 from capabilities.paging import under
-from deployments.ensemble.model import EXECUTORS
+from deployments.ensemble.model import EXECUTORS, AllocationType
 from deployments.models import (
     DOCUMENTS,
-    EVENT_KINDS,
     Allocation,
     AllocationAttempt,
     AllocationSample,
@@ -46,6 +45,7 @@ from deployments.pages.quota import SET as SET_QUOTA
 from deployments.pages.quota import quota_page
 from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
+from deployments.rules.events import EventKind
 from deployments.views import (
     DELETE,
     NEW,
@@ -204,7 +204,7 @@ class AllocationAdmin(ReadOnlyAdmin):
         "started_at",
         "ended_at",
     ]
-    list_filter = [Instances, "status", one_of("executor", EXECUTORS), one_of("type", ("task", "service"))]
+    list_filter = [Instances, "status", one_of("executor", EXECUTORS), one_of("type", tuple(AllocationType))]
     list_select_related = ["deployment", "node"]
     list_left_out = ("spec", *under("deployment", DOCUMENTS), *under("node", NODE_DOCUMENTS))
     ordering = ["-created_at", "id"]
@@ -241,7 +241,7 @@ class DeploymentEventAdmin(ReadOnlyAdmin):
     """Timelines of deployments."""
 
     list_display = ["at", "deployment", "kind", "text", "actor"]
-    list_filter = [one_of("kind", EVENT_KINDS)]
+    list_filter = [one_of("kind", tuple(EventKind))]
     ordering = ["-at", "-id"]
     list_select_related = ["deployment"]
     list_left_out = under("deployment", DOCUMENTS)

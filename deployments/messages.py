@@ -10,13 +10,13 @@ from pydantic import Field, ValidationInfo, field_validator
 from capabilities.rules.times import point
 from deployments.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.quota.rules import RUNTIME_MAX_S
-from deployments.rules.outcomes import OUTCOMES
+from deployments.rules.outcomes import Outcome
 from node.actors.rules.message import Message
 
 PUBLIC_SAYS = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
 )
-OUTCOME_SAYS = f"How the deployment has ended: {', '.join(OUTCOMES)}; left out until it ends."
+OUTCOME_SAYS = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
 USAGE_SAYS = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
 # The original writes a status as its place in this order.

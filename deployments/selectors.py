@@ -29,6 +29,7 @@ from deployments.models import (
 )
 from deployments.rules import states
 from deployments.rules.demand import Demand
+from deployments.rules.events import EventKind
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
 from deployments.version.selectors import ensemble_in
@@ -119,7 +120,7 @@ def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
         latest = mine.order_by("-updated_at").values_list("pk", flat=True)
         keys = {*latest[:LATEST], *latest.filter(status__in=states.UNFINISHED)[:LATEST]}
         rows = DeploymentEvent.objects.filter(deployment_id__in=keys)
-    rows = rows.exclude(kind="progress").select_related("deployment")
+    rows = rows.exclude(kind=EventKind.PROGRESS).select_related("deployment")
     return list(rows.defer(*under("deployment", DOCUMENTS)).order_by("-at", "-id")[:count])
 
 

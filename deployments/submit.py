@@ -19,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import sites_to_ask
 from deployments.ensemble import Parsed, Problem, parse, parse_document
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.files.services import demand_bundles
 from deployments.image.services import with_images
 from deployments.models import Deployment
@@ -27,6 +27,7 @@ from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
 from deployments.rules.confinement import allowances_needed
+from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.confinement import refuse_forbidden
@@ -146,7 +147,7 @@ def deployment_submit(
             orchestrator=node,
             name=called,
             metadata=dict(config.metadata),
-            only_tasks=all(spec.type == "task" for spec in config.allocations.values()),
+            only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),
             queue_wanted=queue,
             queue_until=None if wait_s is None else now + timedelta(seconds=wait_s),
@@ -154,13 +155,13 @@ def deployment_submit(
             created_at=now,
             updated_at=now,
         )
-        record(deployment, "status", f"submitted by {owner}", actor=owner.did, to=deployment.status)
+        record(deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status)
         for text in bounded:
-            record(deployment, "notice", text)
+            record(deployment, EventKind.NOTICE, text)
         for text in notices(given.parsed):
-            record(deployment, "notice", text, in_vain=True)
+            record(deployment, EventKind.NOTICE, text, in_vain=True)
         for told in volumes:
-            record(deployment, "notice", told.sentence, volume=told.document())
+            record(deployment, EventKind.NOTICE, told.sentence, volume=told.document())
         succession_record(deployment, before)
         if not before:
             publications_pass_on(deployment, config, replaces=replace_same, now=now)

@@ -25,6 +25,7 @@ from deployments.quota.services import demand_in, enforce
 from deployments.remote.messages import INSTANCES_MAX, PartOf, WantedInstance
 from deployments.remote.services import bids, jobs
 from deployments.rules.demand import LASTS, Demand
+from deployments.rules.events import EventKind
 from deployments.rules.states import COMMITTING, Desired
 from deployments.rules.versions import only
 from deployments.services.timeline import record
@@ -77,7 +78,7 @@ def admit(
     commit_placement(deployment, placed, providers, None, attempts={one.name: one.attempts for one in held})
     until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
     Job.objects.filter(pk=deployment.pk).update(committed_until=until)
-    record(deployment, "commit", f"committed for {invoker}", actor=invoker.did)
+    record(deployment, EventKind.COMMIT, f"committed for {invoker}", actor=invoker.did)
     return deployment
 
 

@@ -19,7 +19,9 @@ from deployments.open.publishing import publications_pass_on
 from deployments.queue.services import queue
 from deployments.remote.services.parts import part_release, parts_tell
 from deployments.rules import states
-from deployments.rules.outcomes import UNCONFIRMED, outcome_of
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
+from deployments.rules.outcomes import outcome_of
 from deployments.rules.states import Desired, Status
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import succession_given_up
@@ -44,7 +46,7 @@ def apply(deployment: Deployment, plan: Plan, bidder: Bidder, now: datetime) -> 
         else:
             _carry_out(deployment, plan.facts, action, now)
     if isinstance(placing, actions.Commit):
-        record(deployment, "bid", placing.reason)
+        record(deployment, EventKind.BID, placing.reason)
     _store_status(deployment, plan, now)
     announce(deployment, {one.machine.id for one in plan.facts.live if not one.site})
     # Bids come last: the deadline and the volumes' places depend on the status.
@@ -61,13 +63,13 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             _on_instances(deployment, action, now)
         case actions.MarkLost():
             Part.objects.filter(deployment=deployment, site=action.site).update(lost_at=now)
-            record(deployment, "recovery", f"{action.name}: {action.reason}", site=action.site)
+            record(deployment, EventKind.RECOVERY, f"{action.name}: {action.reason}", site=action.site)
         case actions.Release():
             part_release(deployment, action.site, now)
         case actions.Enqueue():
             queue.enter(deployment, list(action.lines), most_s=action.most_s)
         case actions.Explain() if not facts.launching and action.reason != facts.reason:
-            record(deployment, "recovery", action.reason)
+            record(deployment, EventKind.RECOVERY, action.reason)
         case actions.StopPredecessors():
             _stop_predecessors(deployment, facts, action.reason, now)
         case actions.Fail():
@@ -81,7 +83,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
     if held := [
         one for one in action.instances if one.desired is Desired.HOLD and wish_of(action) in states.WANTED
     ]:
-        record(deployment, "commit", f"committed {count(len(held), 'allocation')}")
+        record(deployment, EventKind.COMMIT, f"committed {count(len(held), 'allocation')}")
     match action:
         case actions.Start():
             ask_start(
@@ -93,7 +95,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
             return
         case actions.WriteOff():
             allocations_write_off(rows, action.cause, action.reason, now)
-            kind = "shutdown" if action.cause == UNCONFIRMED else "recovery"
+            kind = EventKind.SHUTDOWN if action.cause == Cause.UNCONFIRMED else EventKind.RECOVERY
             record(deployment, kind, f"{action.subject}: {action.reason}"[:1000], cause=action.cause)
             return
         case actions.Prepare():
@@ -108,7 +110,7 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
-            record(deployment, "recovery", f"{action.reason}: retiring {action.subject}"[:1000])
+            record(deployment, EventKind.RECOVERY, f"{action.reason}: retiring {action.subject}"[:1000])
             allocations_stop(rows, Desired.RETIRE, action.reason)
         case actions.Discard():
             release(action.keys)
@@ -129,7 +131,7 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
         # Its containers go, or each version would leave its own on the disk. `start` gives it new ones.
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
         kept_drop(deployment_id=old.pk)
-        record(deployment, "notice", f"stopping {running[old.pk]}: {why}", stopped=old.pk)
+        record(deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {why}", stopped=old.pk)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(
         deployment,
@@ -160,11 +162,11 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
         data = {"from": before.status.value, "to": after.status.value} | (
             {"reason": after.reason} if after.reason else {}
         )
-        record(deployment, "status", plan.news, **data)  # type: ignore[arg-type]
+        record(deployment, EventKind.STATUS, plan.news, **data)  # type: ignore[arg-type]
         logger.info("%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news)
         happened("status", status=after.status.value)
     if after.ended:
-        unconfirmed = any(one.cause == UNCONFIRMED for one in after.instances)
+        unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in after.instances)
         stopped, ran = after.desired is Desired.STOP, after.running_at is not None
         values["outcome"] = outcome_of(after.status, stopped=stopped, ran=ran, unconfirmed=unconfirmed)
         values["completed_at"] = now

@@ -9,6 +9,7 @@ from datetime import datetime
 from deployments.engine import plan
 from deployments.engine.facts import Facts, Instance, Part, Waiting
 from deployments.remote.rules.parts import begins, state_when_told
+from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, written_off
 
 
@@ -75,7 +76,9 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
         case plan.Stop() | plan.Retire():
             one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)
             nothing_runs = one.live and not one.site and not one.begun
-            return replace(one, status=AllocationStatus.TERMINATED, cause="stopped") if nothing_runs else one
+            return (
+                replace(one, status=AllocationStatus.TERMINATED, cause=Cause.STOPPED) if nothing_runs else one
+            )
         case plan.WriteOff():
             status = written_off(one.desired)
             return replace(one, status=status, cause=action.cause, detail=action.reason, desired_attempt=0)

@@ -11,9 +11,17 @@ from datetime import datetime
 from functools import cached_property
 from uuid import UUID
 
-from deployments.allocation.rules.health import NONE, Unwaited, ready
+from deployments.allocation.rules.health import Unwaited, ready
 from deployments.rules.reasons import Line
-from deployments.rules.states import ALLOCATION_TERMINAL, WANTED, AllocationStatus, Desired, PartState, Status
+from deployments.rules.states import (
+    ALLOCATION_TERMINAL,
+    WANTED,
+    AllocationStatus,
+    Desired,
+    HealthState,
+    PartState,
+    Status,
+)
 from deployments.rules.versions import Wanted
 
 
@@ -54,7 +62,7 @@ class Instance:
     attempt: int = 0
     begun: bool = False  # its node was asked for an attempt
     prepared: bool = False
-    health: str = NONE
+    health: str = HealthState.NONE
     health_detail: str = ""
     early_ends: int = 0
     progress: str = ""

@@ -16,7 +16,7 @@ from django.db.models import Exists, OuterRef, Q
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
 from deployments import models
-from deployments.allocation.rules.health import UNHEALTHY, UNREADY, Unwaited
+from deployments.allocation.rules.health import UNREADY, Unwaited
 from deployments.allocation.services.health import unwaited
 from deployments.allocation.services.uptime import trouble_of
 from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Open, Part, Predecessor, Trouble
@@ -29,6 +29,7 @@ from deployments.rules.states import (
     UNFINISHED,
     AllocationStatus,
     Desired,
+    HealthState,
     PartState,
     Status,
 )
@@ -176,7 +177,7 @@ def _unready(instance: Instance) -> bool:
 def _troubled(instance: Instance) -> bool:
     return (
         bool(instance.early_ends)
-        or instance.health == UNHEALTHY
+        or instance.health == HealthState.UNHEALTHY
         or instance.status is AllocationStatus.FAILED
     )
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from deployments.engine.facts import Facts, Instance, Machine
+from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 
 
@@ -96,7 +97,7 @@ class WriteOff(OnInstances):
     """Count them as ended, although their node has not said so."""
 
     verb = "write off"
-    cause: str
+    cause: Cause
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,8 @@ from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, 
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.remote.services import jobs
 from deployments.rules import states
-from deployments.rules.failures import REFUSED
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
@@ -203,6 +204,6 @@ def _again(
             admission.readmit(invoker, deployment, asked, list(chosen.select_related("node")), now)
     except Refusal as refusal:
         failed = Allocation.Status.FAILED
-        chosen.update(attempt=F("attempt") + 1, status=failed, reason=REFUSED, detail=refusal.detail)
+        chosen.update(attempt=F("attempt") + 1, status=failed, reason=Cause.REFUSED, detail=refusal.detail)
         names = ", ".join(map(str, ended))
-        record(deployment, "allocation", f"{names} cannot start again: {refusal.detail}"[:1000])
+        record(deployment, EventKind.ALLOCATION, f"{names} cannot start again: {refusal.detail}"[:1000])

@@ -22,8 +22,8 @@ from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
-from deployments.services import timeline
 from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
@@ -42,7 +42,9 @@ def allocation_stop_ask(allocation: Allocation, *, actor: str, name: str) -> Non
         _refuse_ended(deployment, row)
         rows = Allocation.objects.filter(pk=row.pk)
         instances.stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
-        record(deployment, "allocation", f"{name} asked to stop {row}"[:160], allocation=row, actor=actor)
+        record(
+            deployment, EventKind.ALLOCATION, f"{name} asked to stop {row}"[:160], allocation=row, actor=actor
+        )
 
 
 def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> None:
@@ -60,7 +62,13 @@ def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> 
             wake(START, row.pk, queue=node_queue(row.node_id))
         else:
             instances.again(deployment, row, f"asked for by {name}", timezone.now())
-        record(deployment, "allocation", f"{name} asked to restart {row}"[:160], allocation=row, actor=actor)
+        record(
+            deployment,
+            EventKind.ALLOCATION,
+            f"{name} asked to restart {row}"[:160],
+            allocation=row,
+            actor=actor,
+        )
 
 
 def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> None:
@@ -76,7 +84,13 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
         return
     with _wishing(allocation) as (deployment, row):
         if row.startable and row.desired != Desired.RETIRE:
-            record(deployment, "allocation", f"{name} started {row} again"[:160], allocation=row, actor=actor)
+            record(
+                deployment,
+                EventKind.ALLOCATION,
+                f"{name} started {row} again"[:160],
+                allocation=row,
+                actor=actor,
+            )
             instances.again(deployment, row, f"started by {name}", timezone.now())
 
 
@@ -151,13 +165,13 @@ def deployment_start(
         if not {row.pk for row in unfinished} <= {row.pk for row in starting}:
             deployment.running_at = now  # the others stay as they ended, so this is no launch
         deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors"])
-        record(deployment, timeline.START, f"{name} started it again", actor=actor)
+        record(deployment, EventKind.START, f"{name} started it again", actor=actor)
         succession_record(deployment, before)
         if not before and had_successor(deployment):
             publications_pass_on(deployment, ensemble, replaces=False, now=now)
         for volume in volumes_told(owner, ensemble, deployment.name):
             if not volume.exists:
-                record(deployment, "notice", volume.sentence)
+                record(deployment, EventKind.NOTICE, volume.sentence)
         for row in starting:
             if row.desired != Desired.RETIRE:
                 instances.again(deployment, row, f"started by {name}", now)

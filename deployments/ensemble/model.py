@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from enum import StrEnum
 from functools import cached_property
 from typing import Any, Final
 
 LIMIT: Final = "limit"
 OFFER: Final = "offer"
 EXECUTORS = ("docker", "process", "vm", "firecracker", "containerd", "null")
-ALLOCATION_TYPES = ("service", "task")
 # Whether the dependents of an allocation wait for its start or for its end.
 STARTED, COMPLETED = "started", "completed"
 READY_WHEN = (STARTED, COMPLETED)
@@ -32,6 +32,16 @@ PROTOCOLS = ("tcp", "udp")
 # Before the name of the allocation whose network a container shares.
 SHARED_NETWORK = "service:"
 NO_NETWORK = "none"
+
+
+class AllocationType(StrEnum):
+    """Whether an allocation runs on, or once."""
+
+    SERVICE = "service"
+    TASK = "task"
+
+
+ALLOCATION_TYPES = tuple(one.value for one in AllocationType)
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +206,7 @@ class AllocationSpec:
     @property
     def may_complete(self) -> bool:
         """Whether exit code 0 means success: for a task, and for a service whose restart policy allows that."""
-        return self.type == "task" or self.execution.params.get("restart_policy") in MAY_COMPLETE
+        return self.type == AllocationType.TASK or self.execution.params.get("restart_policy") in MAY_COMPLETE
 
 
 @dataclass(frozen=True, slots=True)
@@ -314,7 +324,7 @@ class Ensemble:
     @property
     def only_tasks(self) -> bool:
         """Whether the deployment ends by itself, because every allocation is a task."""
-        return all(allocation.type == "task" for allocation in self.allocations.values())
+        return all(allocation.type == AllocationType.TASK for allocation in self.allocations.values())
 
     def node_of(self, allocation: str) -> NodeSpec | None:
         """Return the node that holds `allocation`."""

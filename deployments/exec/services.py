@@ -23,6 +23,7 @@ from deployments.models import Allocation, ExecSession
 from deployments.open.rules import secret_digest
 from deployments.outside import Command
 from deployments.rules.browsing import CHANGING, told
+from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
 from node.machine.rules.instances import public_id
 from node.models import Volume
@@ -74,7 +75,7 @@ def exec_ask(
         if allocation is not None and (not command.files or command.files in CHANGING):
             record(
                 allocation.deployment,
-                "exec",
+                EventKind.EXEC,
                 _line(command, owner, allocation),
                 allocation=allocation,
                 actor=owner.did,

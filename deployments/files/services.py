@@ -22,12 +22,12 @@ from deployments.formats.results import Left
 from deployments.models import Allocation, Deployment, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.services.timeline import record
 from node.machine.rules.quantities import show_bytes
 from node.selectors import host_node
 
 # The kind of the lines about results on a timeline.
-RESULTS = "results"
 FETCHES = SharedSupply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
 
 
@@ -69,12 +69,12 @@ def results_source() -> ResultSource:
 def results_note(allocation: Allocation, left: Left) -> None:
     """Say on the timeline which results an allocation has left."""
     text = "; ".join([f"{allocation} left results of {show_bytes(left.size)}", *left.left_out])
-    record(allocation.deployment, RESULTS, text, allocation=allocation, **asdict(left))
+    record(allocation.deployment, EventKind.RESULTS, text, allocation=allocation, **asdict(left))
 
 
 def results_left(allocation: Allocation) -> Left:
     """Return which results the newest attempt has left, as the timeline says it."""
-    last = allocation.events.filter(kind=RESULTS).last()
+    last = allocation.events.filter(kind=EventKind.RESULTS).last()
     return Left() if last is None else Left(**{key: _tuple(value) for key, value in last.data.items()})
 
 

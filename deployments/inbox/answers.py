@@ -15,7 +15,6 @@ from django.db.models import OuterRef, QuerySet, Subquery
 from capabilities.limits.supplies import SharedSupply
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.rules import health
 from deployments.allocation.selectors import FIELDS
 from deployments.logs.cursor import Cursor, pack
 from deployments.models import Allocation, AllocationSample
@@ -70,7 +69,7 @@ def usage_of(rows: QuerySet[Allocation], now: datetime) -> messages.Usage:
 
 def health_of(allocation: Allocation) -> messages.Health:
     """Return whether an allocation runs and passes its health check; without a check, running is enough."""
-    unwell = allocation.health == health.UNHEALTHY or allocation.status != Allocation.Status.RUNNING
+    unwell = allocation.health == HealthState.UNHEALTHY or allocation.status != Allocation.Status.RUNNING
     return messages.Health(
         ok=not unwell,
         error=(allocation.health_detail or f"it is {allocation.status}") if unwell else "",

@@ -9,7 +9,7 @@ from deployments.models.allocation import (
     AllocationTombstone,
 )
 from deployments.models.bids import Bid, BidRequest
-from deployments.models.deployment import DOCUMENTS, EVENT_KINDS, UNLISTED, Deployment, DeploymentEvent
+from deployments.models.deployment import DOCUMENTS, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, Visit, WebAddress
 from deployments.models.price import PriceLimit
@@ -24,7 +24,6 @@ from deployments.models.vm import VmImage
 
 __all__ = [
     "DOCUMENTS",
-    "EVENT_KINDS",
     "RESTARTING",
     "STOPPING",
     "UNLISTED",

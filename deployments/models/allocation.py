@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import TypeAlias
+
 from django.db import models
 from django.db.models import F, Q
 from django.utils import timezone
@@ -10,6 +12,7 @@ from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity
 from deployments.ensemble.document import allocation_of
 from deployments.ensemble.model import AllocationSpec
+from deployments.rules import states
 from deployments.rules.failures import explain
 from deployments.rules.ports import PortBinding
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired
@@ -49,16 +52,7 @@ class Allocation(Recorded, Leased):
         "generation",
     )
 
-    class Status(models.TextChoices):
-        """The status of an allocation, with the names that the original uses."""
-
-        PENDING = "pending"
-        RUNNING = "running"
-        STOPPED = "stopped"
-        FAILED = "failed"
-        COMPLETED = "completed"
-        TERMINATED = "terminated"
-        STANDBY = "standby"
+    Status: TypeAlias = states.AllocationStatus
 
     id = models.CharField(
         primary_key=True,
@@ -128,7 +122,7 @@ class Allocation(Recorded, Leased):
         default=False, help_text="Its site ends it without word of the orchestrator."
     )
     generation = models.BigIntegerField(default=0, help_text="That of its part when its wish last changed.")
-    status = models.CharField(max_length=10, choices=Status.choices, default=Status.PENDING)
+    status = models.CharField(max_length=10, choices=states.choices_of(Status), default=Status.PENDING.value)
     prepared_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Since then it has its image, files and secrets."
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, TypeAlias
 
 from django.db import models
 from django.utils import timezone
@@ -13,7 +13,8 @@ from deployments.models.allocation import (
     Allocation,
 )
 from deployments.models.version import Version
-from deployments.rules.outcomes import COMPLETED, OUTCOMES
+from deployments.rules import states
+from deployments.rules.outcomes import Outcome
 from deployments.rules.sharing import Level
 from deployments.rules.states import Desired
 from node.logger.rules.spans import carried
@@ -25,21 +26,6 @@ from node.volume.people import KEY_LENGTH
 UNLISTED = ("reasons",)
 # The same for lists of what belongs to deployments.
 DOCUMENTS = (*UNLISTED, "demand")
-# The kinds of timeline lines.
-EVENT_KINDS = (
-    "status",
-    "notice",
-    "bid",
-    "commit",
-    "queue",
-    "allocation",
-    "progress",
-    "health",
-    "recovery",
-    "exec",
-    "shutdown",
-    "start",
-)
 
 
 class Deployment(Recorded):
@@ -50,17 +36,7 @@ class Deployment(Recorded):
 
     not_recorded = ("trace", "version", "demand", "reasons", "updated_at", "unreconciled")
 
-    class Status(models.TextChoices):
-        """The status names of the original."""
-
-        PREPARING = "Preparing"
-        COMMITTING = "Committing"
-        PROVISIONING = "Provisioning"
-        RUNNING = "Running"
-        UPDATING = "Updating"
-        SHUTTING_DOWN = "ShuttingDown"
-        COMPLETED = "Completed"
-        FAILED = "Failed"
+    Status: TypeAlias = states.Status
 
     id = models.CharField(primary_key=True, max_length=64, help_text="Hex SHA-256 of peer id and a UUID.")
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="deployments")
@@ -97,11 +73,13 @@ class Deployment(Recorded):
     name = models.CharField(
         max_length=200, help_text="The name that people see; from metadata.name or the allocations."
     )
-    status = models.CharField(max_length=12, choices=Status.choices, default=Status.PREPARING)
+    status = models.CharField(
+        max_length=12, choices=states.choices_of(Status), default=Status.PREPARING.value
+    )
     outcome = models.CharField(
         max_length=11,
         blank=True,
-        choices=[(name, name) for name in OUTCOMES],
+        choices=[(one.value, one.value) for one in Outcome],
         help_text="How it has ended; empty while it has not. `unconfirmed`: who runs a part could not be told yet.",
     )
     reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
@@ -222,7 +200,7 @@ class Deployment(Recorded):
     @property
     def shown(self) -> str:
         """The word that people see: the status, or the outcome where Completed would hide it."""
-        completed = self.status == self.Status.COMPLETED and self.outcome not in ("", COMPLETED)
+        completed = self.status == self.Status.COMPLETED and self.outcome not in ("", Outcome.COMPLETED)
         return self.outcome if completed else self.status
 
     @property

@@ -18,6 +18,7 @@ from deployments.open.rules import PUBLISH
 from deployments.open.selectors import access_at
 from deployments.open.services import OPEN, Ticket, not_running
 from deployments.open.visits import address_of
+from deployments.rules.events import EventKind
 from deployments.selectors import allocation_of, deployment_get
 from deployments.services.timeline import record
 from node.actors.registry import Call, behavior
@@ -144,7 +145,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         path = f"/.dms/enter?link={link}" if link else path
         record(
             deployment,
-            "publish",
+            EventKind.PUBLISH,
             f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {allocation}",
             allocation=allocation,
             actor=call.invoker.did,

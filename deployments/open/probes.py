@@ -17,6 +17,7 @@ from django.core.cache import cache
 from capabilities.connections import disconnect
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.times import DAY_S
+from deployments.ensemble.model import AllocationType
 from deployments.models import Allocation
 from deployments.outside import OUTSIDE, Unopened
 from node.pages.live import changed
@@ -67,7 +68,9 @@ class Probes:
     def http_ports(self, allocations: Iterable[Allocation]) -> dict[str, list[int]]:
         """Return the ports of each running allocation that are known to speak HTTP, and begin to ask the others."""
         rows = [
-            row for row in allocations if row.status == Allocation.Status.RUNNING and row.type == "service"
+            row
+            for row in allocations
+            if row.status == Allocation.Status.RUNNING and row.type == AllocationType.SERVICE
         ]
         ports = {
             f"probe:{row.pk}:{row.execution_id}:{port}": (row, port)

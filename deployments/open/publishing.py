@@ -23,6 +23,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Access, Deployment, WebAddress
 from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.open.selectors import Publication, addresses, is_public
+from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on
 from deployments.services.timeline import announce, record
 from deployments.sharing.teams import rights_changed
@@ -60,17 +61,17 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
     for address, old, publisher in _of_former_versions(new, ensemble, now):
         private = f"port {address.port} of {address.allocation} is not public"
         if not (replaces or (old.completed_at > lately if old.completed_at else old.stopping)):
-            record(new, "notice", f"{private}; that of {old} is")
+            record(new, EventKind.NOTICE, f"{private}; that of {old} is")
         elif lacks_on(publisher, new, PUBLISH):
             record(
                 new,
-                "notice",
+                EventKind.NOTICE,
                 f"{private}: {publisher} published the former version, and may not publish this one",
             )
         else:
             WebAddress.objects.filter(pk=address.pk).update(deployment=new)
             words = public_words(address.allocation, address.port, address.link_ends_at)
-            record(new, "notice", f"public, as the former version was: {words}", public=True)
+            record(new, EventKind.NOTICE, f"public, as the former version was: {words}", public=True)
 
 
 def publications_coming(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:

@@ -11,7 +11,6 @@ from django.utils import timezone
 
 from deployments.allocation.rules.health import ready
 from deployments.ensemble.problems import Problem
-from deployments.files.services import RESULTS
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
 from deployments.open.probes import PROBES
@@ -31,6 +30,7 @@ from deployments.pages.sites import (
 from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.selectors import warnings_of
 from deployments.volume.unnamed import going_with
 from node.machine.services.kept import kept_size
@@ -219,7 +219,7 @@ def _results(events: Iterable[DeploymentEvent]) -> dict[str, str]:
     found = {}
     for event in events:
         places = [place for place in event.data.get("places") or () if place]
-        if event.kind == RESULTS and event.allocation_id and places:
+        if event.kind == EventKind.RESULTS and event.allocation_id and places:
             found[event.allocation_id] = posixpath.dirname(places[0])
     return found
 

@@ -15,7 +15,7 @@ from capabilities.paging import KeyPaginator
 from deployments.models import Allocation, Deployment, Part
 from deployments.open.selectors import Publication, publications
 from deployments.queue.services.queue import places as queue_places
-from deployments.rules import outcomes
+from deployments.rules.outcomes import Outcome
 from deployments.selectors import needed_by, visible_to
 from node.machine.rules.resources import Resources
 from node.pages.stored import PAGE_ROWS, SEARCH_MAX
@@ -34,12 +34,12 @@ DEFAULT_SORT = "-created"
 # People see this state for a deployment that is Preparing and waits for free resources.
 QUEUED = "queued"
 # The status Completed covers several outcomes. People see these instead of it.
-ENDS = (outcomes.STOPPED, outcomes.CANCELLED, outcomes.UNCONFIRMED)
+ENDS = (Outcome.STOPPED, Outcome.CANCELLED, Outcome.UNCONFIRMED)
 SHOWN_APART: dict[str, tuple[str, ...]] = {
     Deployment.Status.PREPARING: (QUEUED,),
     Deployment.Status.COMPLETED: ENDS,
 }
-SHOWN_STATES = (QUEUED, *Deployment.Status.values, *ENDS)
+SHOWN_STATES = (QUEUED, *Deployment.Status, *ENDS)
 
 
 @dataclass(frozen=True, slots=True)

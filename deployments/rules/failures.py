@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from enum import StrEnum
 from typing import Final
 
 from capabilities.rules.product import DMS
@@ -10,92 +11,122 @@ from deployments.ensemble.model import ResourceSpec
 from deployments.rules.reasons import Line, complete
 from node.machine.rules.quantities import show_bytes
 
+
+class Cause(StrEnum):
+    """The named reason for an end; stored in `Allocation.reason`."""
+
+    COMPLETED = "completed"
+    EXIT_CODE = "exit_code"
+    OOM_KILLED = "oom_killed"
+    KILLED = "killed"
+    DISK_LIMIT = "disk_limit"
+    PIDS_LIMIT = "pids_limit"
+    IMAGE_MISSING = "image_missing"
+    IMAGE_UNAUTHORIZED = "image_unauthorized"
+    REGISTRY_UNREACHABLE = "registry_unreachable"
+    BUILD_FAILED = "build_failed"
+    START_FAILED = "start_failed"
+    CONFINEMENT = "confinement"
+    ENGINE_UNREACHABLE = "engine_unreachable"
+    ENGINE_RESTARTED = "engine_restarted"
+    CUT_OFF = "cut_off"
+    GONE = "gone"
+    STOPPED = "stopped"
+    UNHEALTHY = "unhealthy"
+    MAX_RUNTIME = "max_runtime"
+    IDLE_GPUS = "idle_gpus"
+    EXITED = "exited"  # a service has exited with code 0
+    DEPENDENCY_FAILED = "dependency_failed"
+    NODE_LOST = "node_lost"
+    REFUSED = "refused"  # its site has no room for it, or declines it
+    STOPPED_THERE = (
+        "stopped_there"  # its provider has ended it, although the orchestrator did not ask for that
+    )
+    LEASE_OVER = "lease_over"  # its provider has given it back: its lease or the guest hours are over
+    UNCONFIRMED = "unconfirmed"  # its site or node was unreachable when it was to stop
+
+
 LOG = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
 
 # For each cause: what would have been needed, and what to do.
 CAUSES: Mapping[str, tuple[str, str]] = {
-    "exit_code": ("exit code 0", LOG),
-    "exited": ("a service that runs until it is stopped", f"make it a task if it is meant to end; {LOG}"),
-    "oom_killed": (
+    Cause.EXIT_CODE: ("exit code 0", LOG),
+    Cause.EXITED: ("a service that runs until it is stopped", f"make it a task if it is meant to end; {LOG}"),
+    Cause.OOM_KILLED: (
         "more memory than its limit",
         "raise allocations.{name}.resources.ram.size, or make the program use less",
     ),
-    "disk_limit": (
+    Cause.DISK_LIMIT: (
         "more disk than its limit",
         "delete files that it does not need, or raise allocations.{name}.resources.disk.size, and deploy it again",
     ),
-    "pids_limit": ("more processes than are allowed", "make the program start fewer processes"),
-    "killed": (
+    Cause.PIDS_LIMIT: ("more processes than are allowed", "make the program start fewer processes"),
+    Cause.KILLED: (
         "a process that nobody kills",
         "find out who sent the signal: look at the machine's log, or ask its owner",
     ),
-    "unhealthy": (
+    Cause.UNHEALTHY: (
         "a health check that passes",
         "look at the answers of the check and at the log; a longer start period may help",
     ),
-    "max_runtime": (
+    Cause.MAX_RUNTIME: (
         "an end within its max_runtime",
         "raise allocations.{name}.max_runtime, or give it less to do",
     ),
-    "idle_gpus": (
+    Cause.IDLE_GPUS: (
         "GPUs that are used",
         "deploy it again when it has work, or ask the node's owner for more time",
     ),
-    "image_missing": ("an image that exists", "correct the image's name and tag, or push it to the registry"),
-    "image_unauthorized": (
+    Cause.IMAGE_MISSING: (
+        "an image that exists",
+        "correct the image's name and tag, or push it to the registry",
+    ),
+    Cause.IMAGE_UNAUTHORIZED: (
         "an image that may be pulled",
         "make the image public, or log the node's engine in to the registry",
     ),
-    "registry_unreachable": (
+    Cause.REGISTRY_UNREACHABLE: (
         "a registry that answers",
         "check the node's network, or load the image on the node beforehand",
     ),
-    "build_failed": (
+    Cause.BUILD_FAILED: (
         "an image that can be built",
         f"correct the Dockerfile or the folder; the log has the output: {DMS} logs {{deployment}} {{subject}}",
     ),
-    "start_failed": (
+    Cause.START_FAILED: (
         "a workload that can be started",
         "correct its command, image or options; the message comes from the executor",
     ),
-    "confinement": (
+    Cause.CONFINEMENT: (
         "options that the node's owner allows",
         "remove the option, or ask the node's owner to allow it",
     ),
-    "engine_unreachable": ("an engine that answers", f"{DMS} doctor on the node says what is missing"),
-    "engine_restarted": (
+    Cause.ENGINE_UNREACHABLE: ("an engine that answers", f"{DMS} doctor on the node says what is missing"),
+    Cause.ENGINE_RESTARTED: (
         "an engine that keeps running",
         "deploy it again, or let it restart by itself (failure_recovery)",
     ),
-    "cut_off": (
+    Cause.CUT_OFF: (
         "a node that reaches its site",
         "it restarts when the node is back, or on another node (failure_recovery: redeploy)",
     ),
-    "refused": ("a site that keeps its place free", "start it again later, or deploy it again"),
-    "dependency_failed": ("dependencies that get ready", "mend what it depends on, and start both again"),
-    "gone": (
+    Cause.REFUSED: ("a site that keeps its place free", "start it again later, or deploy it again"),
+    Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "mend what it depends on, and start both again"),
+    Cause.GONE: (
         "an allocation that runs until it is stopped",
         "something removed it from the machine; deploy it again",
     ),
 }
 MORE = ("an allocation that runs without failure", LOG)
 # The machine caused these ends, not the workload: its engine restarted, or the node was cut off from its site.
-OF_THE_MACHINE: Final = frozenset({"engine_restarted", "cut_off"})
-NODE_LOST: Final = "node_lost"
-DEPENDENCY_FAILED: Final = "dependency_failed"
-# Its site has no room for it, or declines it.
-REFUSED: Final = "refused"
-# Its provider has ended it, although the orchestrator did not ask for that.
-STOPPED_THERE: Final = "stopped_there"
-# Its provider has given it back, to be placed again: its lease or the guest hours are over.
-LEASE_OVER: Final = "lease_over"
-ENDED_THERE: Final = (STOPPED_THERE, LEASE_OVER)
-WORDS = {"oom_killed": "killed for memory", "idle_gpus": "idle GPUs"}
+OF_THE_MACHINE: Final[frozenset[str]] = frozenset({Cause.ENGINE_RESTARTED, Cause.CUT_OFF})
+ENDED_THERE: Final = (Cause.STOPPED_THERE, Cause.LEASE_OVER)
+WORDS: Mapping[str, str] = {Cause.OOM_KILLED: "killed for memory", Cause.IDLE_GPUS: "idle GPUs"}
 
 
 def disk_hint(name: str) -> str:
     """Return what to do for the allocation `name` when its disk limit is near or reached."""
-    return CAUSES["disk_limit"][1].format(name=name).removesuffix(", and deploy it again")
+    return CAUSES[Cause.DISK_LIMIT][1].format(name=name).removesuffix(", and deploy it again")
 
 
 def explain(cause: str, detail: str = "") -> str:
@@ -143,7 +174,7 @@ def failure_line(
 
 
 def _available(cause: str, exit_code: int | None, resources: ResourceSpec) -> str:
-    limits = {"oom_killed": resources.ram_bytes, "disk_limit": resources.disk_bytes}
+    limits: dict[str, int] = {Cause.OOM_KILLED: resources.ram_bytes, Cause.DISK_LIMIT: resources.disk_bytes}
     if (size := limits.get(cause)) is not None:
         return f"a limit of {show_bytes(size)}" if size else "its limit"
     return f"exit code {exit_code}" if exit_code is not None else explain(cause) or "failed"

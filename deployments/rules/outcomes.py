@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Final
+from enum import StrEnum
+from typing import Literal
 
 from deployments.rules import states
 
-COMPLETED: Final = "completed"  # all allocations ended by themselves, without a failure
-STOPPED: Final = "stopped"  # somebody stopped it after it had started completely
-CANCELLED: Final = "cancelled"  # somebody stopped it earlier
-FAILED: Final = "failed"
-# Somebody stopped it, but a site or node that runs a part of it could not be told yet.
-UNCONFIRMED: Final = "unconfirmed"
-OUTCOMES: Final = (COMPLETED, STOPPED, CANCELLED, FAILED, UNCONFIRMED)
+
+class Outcome(StrEnum):
+    """How a deployment has ended."""
+
+    COMPLETED = "completed"  # all allocations ended by themselves, without a failure
+    STOPPED = "stopped"  # somebody stopped it after it had started completely
+    CANCELLED = "cancelled"  # somebody stopped it earlier
+    FAILED = "failed"
+    UNCONFIRMED = "unconfirmed"  # somebody stopped it, but a site or node that runs some of it is unreachable
 
 
-def outcome_of(status: str, *, stopped: bool, ran: bool, unconfirmed: bool) -> str:
+def outcome_of(status: str, *, stopped: bool, ran: bool, unconfirmed: bool) -> Outcome | Literal[""]:
     """Return the outcome of a deployment with this status, empty if it has not ended.
 
     `stopped`: somebody requested its end; `ran`: all its allocations had started.
@@ -23,9 +26,9 @@ def outcome_of(status: str, *, stopped: bool, ran: bool, unconfirmed: bool) -> s
     if status not in states.TERMINAL:
         return ""
     if status == states.FAILED:
-        return FAILED
+        return Outcome.FAILED
     if not stopped:
-        return COMPLETED
+        return Outcome.COMPLETED
     if unconfirmed:
-        return UNCONFIRMED
-    return STOPPED if ran else CANCELLED
+        return Outcome.UNCONFIRMED
+    return Outcome.STOPPED if ran else Outcome.CANCELLED

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from deployments.ensemble.graph import levels
-from deployments.ensemble.model import COMPLETED, Ensemble
+from deployments.ensemble.model import COMPLETED, AllocationType, Ensemble
 
 
 def allocation_limits(ensemble: Ensemble) -> dict[str, float]:
@@ -17,7 +17,7 @@ def allocation_limits(ensemble: Ensemble) -> dict[str, float]:
     if ensemble.supervisor is not None or any(spec.failure_recovery != "stay_down" for spec in specs):
         return {}
     return {
-        spec.name: spec.max_runtime_s * (1 + (spec.retry if spec.type == "task" else 0))
+        spec.name: spec.max_runtime_s * (1 + (spec.retry if spec.type == AllocationType.TASK else 0))
         for spec in specs
         if spec.max_runtime_s
     }

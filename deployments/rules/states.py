@@ -32,6 +32,15 @@ class AllocationStatus(StrEnum):
     STANDBY = "standby"
 
 
+class HealthState(StrEnum):
+    """What the health check of an allocation has shown."""
+
+    NONE = ""  # it has no check
+    STARTING = "starting"
+    HEALTHY = "healthy"
+    UNHEALTHY = "unhealthy"
+
+
 class Desired(StrEnum):
     """The wish for an instance. That for a deployment is RUN or STOP."""
 
@@ -77,18 +86,19 @@ PLACING = frozenset({PREPARING, COMMITTING, UPDATING})
 # The states in which a deployment may have a reason.
 WITH_REASON = frozenset(ARROWS) - {COMPLETED}
 
+_A = AllocationStatus
 ALLOCATION_ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
     {
-        "pending": frozenset({"running", "failed", "terminated", "completed"}),
-        "running": frozenset({"pending", "completed", "failed", "stopped", "terminated"}),
-        "standby": frozenset({"pending", "terminated"}),
-        "stopped": frozenset({"pending", "terminated"}),
-        "completed": frozenset({"pending"}),
-        "failed": frozenset({"pending"}),
-        "terminated": frozenset({"pending"}),
+        _A.PENDING: frozenset({_A.RUNNING, _A.FAILED, _A.TERMINATED, _A.COMPLETED}),
+        _A.RUNNING: frozenset({_A.PENDING, _A.COMPLETED, _A.FAILED, _A.STOPPED, _A.TERMINATED}),
+        _A.STANDBY: frozenset({_A.PENDING, _A.TERMINATED}),
+        _A.STOPPED: frozenset({_A.PENDING, _A.TERMINATED}),
+        _A.COMPLETED: frozenset({_A.PENDING}),
+        _A.FAILED: frozenset({_A.PENDING}),
+        _A.TERMINATED: frozenset({_A.PENDING}),
     }
 )
-ALLOCATION_TERMINAL = frozenset({"completed", "failed", "terminated", "stopped"})
+ALLOCATION_TERMINAL: frozenset[str] = frozenset({_A.COMPLETED, _A.FAILED, _A.TERMINATED, _A.STOPPED})
 WANTED = frozenset({Desired.HOLD, Desired.STANDBY, Desired.RUN})
 UNWANTED = frozenset(Desired) - WANTED
 
@@ -96,3 +106,8 @@ UNWANTED = frozenset(Desired) - WANTED
 def written_off(desired: str) -> AllocationStatus:
     """Return the status of an instance whose end its node cannot report: it has failed if it was wanted."""
     return AllocationStatus.FAILED if desired in WANTED else AllocationStatus.TERMINATED
+
+
+def choices_of(kind: type[StrEnum]) -> list[tuple[str, str]]:
+    """Return the values of an enum with their labels, for the column that stores it."""
+    return [(one.value, one.name.replace("_", " ").title()) for one in kind]

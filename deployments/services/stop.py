@@ -8,6 +8,7 @@ from django.db.models import QuerySet
 
 from deployments.models import STOPPING, Allocation, Deployment
 from deployments.rules.demand import LASTS
+from deployments.rules.events import EventKind
 from deployments.rules.states import Desired
 from deployments.selectors import launched
 from deployments.services.timeline import announce, record
@@ -26,7 +27,7 @@ def stop_ask(deployment: Deployment, text: str, *, actor: str = "", failed: bool
     running = Deployment.objects.filter(pk=deployment.pk, desired=Desired.RUN)
     asked = fail_ask(deployment, text) if failed else running.update(desired=Desired.STOP)
     if asked:
-        record(deployment, "shutdown", text, actor=actor)
+        record(deployment, EventKind.SHUTDOWN, text, actor=actor)
         announce(deployment)
     wake(ADVANCE, deployment.pk, queue="orchestrator")
     return asked

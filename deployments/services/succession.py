@@ -12,6 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from deployments.models import Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on, last_in_charge, visible_to
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import announce, notices_of, record
@@ -49,15 +50,15 @@ def predecessors_take(owner: Identity, name: str, only: Collection[str] | None =
 def succession_record(new: Deployment, predecessors: Sequence[Deployment]) -> None:
     """Say on the timelines of both sides that one replaces the others."""
     for old in predecessors:
-        record(new, "notice", f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
-        record(old, "notice", f"{new.pk[:8]} is to replace it", successor=new.pk)
+        record(new, EventKind.NOTICE, f"replaces {old.name} ({old.pk[:8]})", replaced=old.pk)
+        record(old, EventKind.NOTICE, f"{new.pk[:8]} is to replace it", successor=new.pk)
         announce(old)
 
 
 def succession_given_up(new: Deployment, predecessors: Collection[str]) -> None:
     """Tell the predecessors that their successor has ended. Its reason is not for everybody who sees them."""
     for old in Deployment.objects.filter(pk__in=predecessors):
-        record(old, "notice", f"{new.pk[:8]} has ended without replacing it", successor=new.pk)
+        record(old, EventKind.NOTICE, f"{new.pk[:8]} has ended without replacing it", successor=new.pk)
         announce(old)
 
 

@@ -10,18 +10,17 @@ from django.db.models import QuerySet
 
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
 # The task that reports a job to its orchestrator.
 REPORT = "workers.tasks.sites.report"
-# The kind of the line that says who started an ended deployment again.
-START = "start"
 
 
 def record(
     deployment: Deployment,
-    kind: str,
+    kind: EventKind,
     text: str,
     *,
     allocation: Allocation | None = None,
@@ -36,13 +35,13 @@ def record(
 
 def notices_of(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:
     """Return the data of the notices on a deployment's timeline, the oldest first."""
-    rows = DeploymentEvent.objects.filter(deployment=deployment_id, kind="notice")
+    rows = DeploymentEvent.objects.filter(deployment=deployment_id, kind=EventKind.NOTICE)
     return rows.order_by("pk").values_list("data", flat=True)
 
 
 def begun_at(deployment: Deployment) -> datetime:
     """Return when the deployment was submitted, or when somebody last started it again after its end."""
-    rows = deployment.events.filter(kind=START).order_by("-at", "-id").values_list("at", flat=True)
+    rows = deployment.events.filter(kind=EventKind.START).order_by("-at", "-id").values_list("at", flat=True)
     return rows.first() or deployment.created_at
 
 

@@ -12,17 +12,17 @@ from django.utils import timezone
 
 from deployments.models import Allocation, Deployment
 from deployments.rules import outcomes
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
+from deployments.rules.outcomes import Outcome
 from deployments.services.timeline import announce, record
 from node.models import Node
 from node.peers.selectors.names import site_name
 
-# The reason of an allocation whose site or node could not be told to stop it.
-UNCONFIRMED = outcomes.UNCONFIRMED
-
 
 def unconfirmed_of(deployment: Deployment) -> QuerySet[Allocation]:
     """Return the allocations that may still run although the deployment has ended."""
-    return deployment.instances.filter(reason=UNCONFIRMED)
+    return deployment.instances.filter(reason=Cause.UNCONFIRMED)
 
 
 def unreached(deployment: Deployment) -> list[str]:
@@ -33,9 +33,9 @@ def unreached(deployment: Deployment) -> list[str]:
 
 def ends_known(rows: QuerySet[Allocation]) -> None:
     """Mark these allocations as stopped if their end was unconfirmed, and update the outcomes of their deployments."""
-    open_ones = rows.filter(reason=UNCONFIRMED)
+    open_ones = rows.filter(reason=Cause.UNCONFIRMED)
     keys = set(open_ones.order_by().values_list("deployment_id", flat=True))
-    open_ones.update(reason="stopped", detail="stopped", ended_at=timezone.now())
+    open_ones.update(reason=Cause.STOPPED, detail="stopped", ended_at=timezone.now())
     for key in keys:
         settle(key)
 
@@ -49,11 +49,11 @@ def confirm_ends_on(node: Node) -> None:
 def settle(deployment_id: str) -> None:
     """Set the final outcome of a deployment once the ends of all its allocations are confirmed."""
     row = Deployment.objects.get(pk=deployment_id)
-    if row.outcome != UNCONFIRMED or unconfirmed_of(row).exists():
+    if row.outcome != Outcome.UNCONFIRMED or unconfirmed_of(row).exists():
         return
     row.outcome = outcomes.outcome_of(
         row.status, stopped=True, ran=row.running_at is not None, unconfirmed=False
     )
     Deployment.objects.filter(pk=row.pk).update(outcome=row.outcome)
-    record(row, "shutdown", "everything is stopped: all sites and nodes have confirmed it")
+    record(row, EventKind.SHUTDOWN, "everything is stopped: all sites and nodes have confirmed it")
     announce(row)

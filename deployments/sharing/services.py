@@ -8,6 +8,7 @@ from capabilities.models import Identity
 from capabilities.people.services import identity_named, team_ids
 from capabilities.rules.refusal import Refusal
 from deployments.models import Deployment, Sharing
+from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
 from deployments.sharing.teams import demand_owner, own_team, rights_changed, team_set
@@ -59,7 +60,7 @@ def _person_set(deployment: Deployment, person: Identity, level: Level | None, *
         rights_changed(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)
-        record(deployment, "notice", f"{text}, by {actor}", actor=actor.did)
+        record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         announce(deployment)
 
 

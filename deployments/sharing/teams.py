@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from capabilities.token.rules.chains import covered
 from deployments.models import Deployment
+from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
 from node.pages.live import account_group, changed
@@ -65,5 +66,5 @@ def team_set(
         Deployment.objects.filter(pk=deployment.pk).update(team=team, team_level=level)
         deployment.team, deployment.team_level = team, level
         text = f"shared with the team {team}" if team else "no longer shared with a team"
-        record(deployment, "notice", f"{text}, by {actor}", actor=actor.did)
+        record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         announce(deployment)

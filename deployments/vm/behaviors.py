@@ -10,6 +10,7 @@ from deployments.container.behaviors import container_stop
 from deployments.container.messages import ContainerStopRequest
 from deployments.container.rules import allocation_id, tree
 from deployments.container.selectors import own_item, own_rows
+from deployments.ensemble.model import AllocationType
 from deployments.image.services import VM, image_add, image_delete
 from deployments.models import VmImage
 from deployments.price.services import demand_agreement
@@ -43,7 +44,7 @@ def vm_start(call: Call, request: VmStartRequest) -> VmStartResponse:
     ensemble = tree(
         name,
         executor=asked.engine.type,
-        kind="service",
+        kind=AllocationType.SERVICE,
         execution=asked.engine.params,
         resources={part: _sized(members) for part, members in asked.resources.items()},
         ports=[_port(port) for port in asked.ports],

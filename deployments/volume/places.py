@@ -23,6 +23,7 @@ from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.services.timeline import record
 from deployments.volume.remote.selectors import name_of
 from deployments.volume.services import unfinished_called
@@ -211,4 +212,4 @@ def note_left_behind(deployment: Deployment, ensemble: Ensemble, nodes: Mapping[
     places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors)
     for name, node in nodes.items():
         for text in places[name].left_behind(node):
-            record(deployment, "notice", text, left_behind=True)
+            record(deployment, EventKind.NOTICE, text, left_behind=True)

@@ -16,7 +16,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.document import volumes_of
-from deployments.ensemble.model import AllocationSpec, Ensemble, VolumeSpec
+from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.version.selectors import ensemble_in
@@ -154,7 +154,7 @@ def _written(ensemble: Ensemble) -> set[tuple[str, str]]:
         (spec.name, volume.src)
         for spec in ensemble.allocations.values()
         for volume in spec.volumes
-        if spec.type == "service" and is_named(volume) and not volume.read_only
+        if spec.type == AllocationType.SERVICE and is_named(volume) and not volume.read_only
     }
 
 

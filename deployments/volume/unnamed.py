@@ -24,6 +24,7 @@ from deployments.ensemble.document import allocation_document
 from deployments.ensemble.model import VolumeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.services.timeline import record
 from deployments.volume.removal import volume_delete
 from deployments.volume.told import Told
@@ -129,7 +130,12 @@ def _take(allocation: Allocation, path: str, make: Callable[[str], str], *, inhe
         beside = ", and gets the files of the container engine's own volume"
     else:
         beside = ", because another deployment of this name has its own" if rows else ""
-    record(deployment, "notice", f"{path} of {allocation}: {told.sentence}{beside}", allocation=allocation)
+    record(
+        deployment,
+        EventKind.NOTICE,
+        f"{path} of {allocation}: {told.sentence}{beside}",
+        allocation=allocation,
+    )
     return name
 
 
@@ -160,7 +166,7 @@ def note_unused(allocation: Allocation) -> None:
             f"its files stay until the last deployment called {deployment.name} is deleted"
         )
         if person == deployment.person and not spare and not deployment.events.filter(text=text).exists():
-            record(deployment, "notice", text)
+            record(deployment, EventKind.NOTICE, text)
 
 
 def going_with(deployments: QuerySet[Deployment]) -> list[str]:

@@ -10,11 +10,11 @@ from typing import Final
 from django.db import connection
 
 from capabilities.rules.product import DMS
-from deployments.files.services import RESULTS
 from deployments.formats.results import Left
 from deployments.logs.text import notice
 from deployments.models import Allocation, DeploymentEvent, VmImage
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from dmsweb.backup.contents import LeftOut
 from node.models import Node
 from workers.files.results import results_of
@@ -61,7 +61,7 @@ def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
 
 
 def _mark_results() -> None:
-    events = DeploymentEvent.objects.filter(kind=RESULTS).select_related("allocation")
+    events = DeploymentEvent.objects.filter(kind=EventKind.RESULTS).select_related("allocation")
     for event in events.iterator():
         if event.allocation and any(event.data.get("places", ())) and results_of(event.allocation) is None:
             said = f"they were {NOT_HELD}"
@@ -74,7 +74,7 @@ def _mark_logs() -> None:
     ended = Allocation.objects.filter(status__in=states.ALLOCATION_TERMINAL, attempt__gt=0, node__site="")
     DeploymentEvent.objects.bulk_create(
         DeploymentEvent(
-            deployment_id=key, kind="notice", text=f"the logs of ended allocations were {NOT_HELD}"
+            deployment_id=key, kind=EventKind.NOTICE, text=f"the logs of ended allocations were {NOT_HELD}"
         )
         for key in ended.order_by().values_list("deployment_id", flat=True).distinct()
     )

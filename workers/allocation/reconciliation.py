@@ -24,7 +24,6 @@ from deployments.models import Allocation, Deployment
 from deployments.nodes.services.guests import guests_due
 from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.rules import states
-from deployments.rules.outcomes import UNCONFIRMED
 from deployments.services.stop import overdue_allocations, overdue_stop
 from node.models import Node
 from node.selectors import onboarded
@@ -176,7 +175,7 @@ def _give_up(executor: Executor, execution: Execution, *, kept: bool) -> None:
         executor.kill(execution.execution_id, Cause.STOPPED, "its attempt was given up")
     row = Allocation.objects.filter(pk=execution.allocation_id, execution_id=execution.execution_id)
     row = row.filter(deployment__delete_wanted=False)
-    if allocation := with_all(row if runs or not kept else row.filter(reason=UNCONFIRMED)).first():
+    if allocation := with_all(row if runs or not kept else row.filter(reason=Cause.UNCONFIRMED)).first():
         keep_logs(allocation)
     if not kept:
         logger.info("removing %s: no row wants it", execution.execution_id)

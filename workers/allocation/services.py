@@ -44,6 +44,7 @@ from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.secret.services import covers_of
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
@@ -186,7 +187,7 @@ def _tried(allocation: Allocation, work: Callable[[], Result], end: End) -> Resu
     if gone := volume_awaited(allocation):
         waits = f"waits: {gone}"
         if allocation.progress != waits[:120]:
-            record(allocation.deployment, "notice", f"{allocation} {waits}", allocation=allocation)
+            record(allocation.deployment, EventKind.NOTICE, f"{allocation} {waits}", allocation=allocation)
         let_go(allocation, progress=waits)
         return None
     try:

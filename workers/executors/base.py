@@ -18,6 +18,7 @@ from typing import Any, Protocol
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
 
@@ -37,31 +38,6 @@ class State(StrEnum):
     RUNNING = "running"
     EXITED = "exited"
     GONE = "gone"
-
-
-class Cause(StrEnum):
-    """The named reason for an end; stored in `Allocation.reason`."""
-
-    COMPLETED = "completed"
-    EXIT_CODE = "exit_code"
-    OOM_KILLED = "oom_killed"
-    KILLED = "killed"
-    DISK_LIMIT = "disk_limit"
-    PIDS_LIMIT = "pids_limit"
-    IMAGE_MISSING = "image_missing"
-    IMAGE_UNAUTHORIZED = "image_unauthorized"
-    REGISTRY_UNREACHABLE = "registry_unreachable"
-    BUILD_FAILED = "build_failed"
-    START_FAILED = "start_failed"
-    CONFINEMENT = "confinement"
-    ENGINE_UNREACHABLE = "engine_unreachable"
-    ENGINE_RESTARTED = "engine_restarted"
-    CUT_OFF = "cut_off"
-    GONE = "gone"
-    STOPPED = "stopped"
-    UNHEALTHY = "unhealthy"
-    MAX_RUNTIME = "max_runtime"
-    IDLE_GPUS = "idle_gpus"
 
 
 class ExecutorError(Exception):

@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
@@ -66,7 +67,7 @@ class NullExecutor(Defaults):
         """Write the execution's file, unless it exists."""
         if self._read(request.execution_id) is None:
             seconds = float(request.params.get("seconds") or 0.0)
-            if request.type == "task" and not seconds:
+            if request.type == AllocationType.TASK and not seconds:
                 seconds = 0.001
             self._write(
                 request.execution_id,

@@ -23,6 +23,7 @@ from deployments.allocation.rules import health
 from deployments.allocation.services.health import Checked, checked_on, health_note, specs_of
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.model import HealthcheckSpec
+from deployments.rules.states import HealthState
 from deployments.secret.rules.masking import Covers
 from deployments.secret.services import covers_on
 from workers.executors.base import Cause, Executor, ExecutorError, State
@@ -167,7 +168,12 @@ class Runner:
                 one.health = health.after(before, one.plan, good=answer.good, at=now)
             one.good = answer.good
             goes_on = self._note(one, answer, now)
-            if goes_on and one.plan.ends and one.health.state == health.UNHEALTHY and answer.good is False:
+            if (
+                goes_on
+                and one.plan.ends
+                and one.health.state == HealthState.UNHEALTHY
+                and answer.good is False
+            ):
                 count = one.health.failures
                 detail = f"{count} failure{'s' if count > 1 else ''} in a row; {answer.text}"
                 executor.kill(one.row.execution_id, Cause.UNHEALTHY, detail)

@@ -14,6 +14,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.model import AllocationType
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
@@ -204,7 +205,7 @@ def pull(node: Node, stock: Stock, row: Image) -> None:
         attempt=1,
         node_did=node.identity.did,
         owner_did=row.owner.did if row.owner else "",
-        type="task",
+        type=AllocationType.TASK,
         params={"image": row.wanted, "pull_policy": "always", **_login(row)},
         cpu_centicores=0,
         ram_bytes=0,

@@ -13,6 +13,7 @@ from functools import partial
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.instances import earlier_instances, log_holder
+from deployments.ensemble.model import AllocationType
 from deployments.ensemble.secrets import secrets_of
 from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
@@ -201,7 +202,7 @@ class AllocationLogs:
         """
         place = cursor or Cursor()
         following = query.follow and query.attempt in (0, allocation.attempt)
-        if allocation.type == "task":
+        if allocation.type == AllocationType.TASK:
             query = replace(query, whole=True)
         wanted, done = place.attempt or query.attempt or self._written(allocation), 0
         if not (place.attempt or query.attempt) and (named := _named(allocation, wanted)):

@@ -10,6 +10,7 @@ from typing import Final
 
 from deployments.ensemble.model import LIMIT
 from deployments.models import Allocation
+from deployments.rules.events import EventKind
 from deployments.rules.failures import disk_hint
 from deployments.rules.limits import ceiling
 from deployments.services.timeline import announce, record
@@ -36,14 +37,14 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     reached = [percent for percent in WARNED_AT if used * 100 >= granted * percent]
     if not reached or not granted:
         return
-    told = allocation.deployment.events.filter(kind="notice", allocation=allocation)
+    told = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
     if told.filter(data__disk_percent__gte=reached[-1]).exists():
         return
     text = f"{allocation} has used {show_bytes(used)} of the {show_bytes(granted)} of disk that it may write"
     advice = disk_hint(allocation.name)
     record(
         allocation.deployment,
-        "notice",
+        EventKind.NOTICE,
         f"{text}, most of it in {place()}; at the limit it ends. {advice[0].upper()}{advice[1:]}",
         allocation=allocation,
         disk_percent=reached[-1],

@@ -10,6 +10,7 @@ from django.conf import settings
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
+from deployments.rules.events import EventKind
 from deployments.services.timeline import record
 from deployments.volume.unnamed import unnamed_take
 from workers.executors.base import Cause, Executor, ExecutorError, Mount, NotRescued
@@ -67,7 +68,7 @@ def volumes_rescued(allocation: Allocation, executor: Executor, alive: Callable[
     try:
         executor.rescue_volumes(allocation.execution_id, UnnamedVolumes(allocation, inherit=False), goes_on)
     except NotRescued as fault:
-        record(allocation.deployment, "notice", f"{allocation}: {fault}", allocation=allocation)
+        record(allocation.deployment, EventKind.NOTICE, f"{allocation}: {fault}", allocation=allocation)
     except ExecutorError as error:
         return not error.transient
     return True

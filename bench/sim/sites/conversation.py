@@ -15,8 +15,7 @@ from deployments.remote.rules.leases import Lease, Leased
 from deployments.remote.rules.parts import state_when_confirmed
 from deployments.remote.rules.reports import InstanceReport, Observed
 from deployments.remote.rules.wishes import wish_sent
-from deployments.rules.failures import REFUSED, STOPPED_THERE
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, UNWANTED, WANTED, AllocationStatus, Desired, PartState
 
 if TYPE_CHECKING:
@@ -147,7 +146,7 @@ class Conversation:
 
     def _not_kept(self, held: set[str], why: str) -> None:
         holding = (one for one in self._instances() if one.key in held and one.desired is Desired.HOLD)
-        self.deployment.write_off(holding, REFUSED)
+        self.deployment.write_off(holding, Cause.REFUSED)
         self.store(refusal=why, state=PartState.REFUSED if why == EXPIRED else self.part.state)
         self.refused_at = self._world.loop.now
         self._later(1)
@@ -155,16 +154,16 @@ class Conversation:
 
     def _ended(self) -> None:
         self.store(state=PartState.ENDED, observed_generation=self.part.generation, lost_at=None, tries=0)
-        self.deployment.write_off(self._instances(), "stopped")
-        for one in (one for one in self._instances() if one.cause == UNCONFIRMED):
+        self.deployment.write_off(self._instances(), Cause.STOPPED)
+        for one in (one for one in self._instances() if one.cause == Cause.UNCONFIRMED):
             self.deployment.change(one.key, cause="stopped")
         self.deployment.wake()
 
     def _gone(self, instances: list[Instance]) -> None:
         for one in (one for one in instances if one.status is AllocationStatus.PENDING):
             self.deployment.change(one.key, leased=True)
-        self.deployment.write_off((one for one in instances if one.desired in UNWANTED), "stopped")
-        self.deployment.write_off((one for one in instances if one.desired in WANTED), STOPPED_THERE)
+        self.deployment.write_off((one for one in instances if one.desired in UNWANTED), Cause.STOPPED)
+        self.deployment.write_off((one for one in instances if one.desired in WANTED), Cause.STOPPED_THERE)
 
     def _hear(self, report: Report) -> Heard:
         if report.epoch != self.epoch:
@@ -191,7 +190,7 @@ class Conversation:
     def _take_instances(self, report: Report) -> None:
         there = {one.key: one for one in report.instances}
         absent = []
-        for row in (one for one in self._instances() if one.live or one.cause == UNCONFIRMED):
+        for row in (one for one in self._instances() if one.live or one.cause == Cause.UNCONFIRMED):
             if row.key in there:
                 self._take_instance(row, there[row.key], report)
             elif report.generation is not None and row.generation <= report.generation:

@@ -14,7 +14,7 @@ from deployments.engine.effects import after
 from deployments.engine.facts import Bidding, Facts, Instance, Predecessor, Waiting
 from deployments.engine.plan import Action, Plan, WriteOff
 from deployments.engine.reconcile import STEPS_MAX, reconcile
-from deployments.rules.failures import ENDED_THERE
+from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.states import Desired, Status
 
 WAKE_S = 0.05
@@ -61,7 +61,7 @@ class Deployment:
         self.rows = after(self.rows, action, self.world.now)
         self.wake()
 
-    def write_off(self, instances: Iterable[Instance], cause: str) -> None:
+    def write_off(self, instances: Iterable[Instance], cause: Cause) -> None:
         """Count those that are live as ended."""
         if live := tuple(one for one in instances if one.live):
             self.do(WriteOff(cause, live, cause))

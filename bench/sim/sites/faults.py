@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bench.sim.sites.world import Node, Site, World
 from capabilities.rules.numbers import NUMBERS
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 
 
 def power(world: World, node: Node, *, on: bool) -> None:
@@ -67,5 +67,5 @@ def _back(node: Node) -> None:
     for deployment in node.site.deployments.values():
         for one in (one for one in deployment.rows.instances if one.machine.id == node.id and not one.live):
             deployment.worker.kill(one.key)
-            if one.cause == UNCONFIRMED:
+            if one.cause == Cause.UNCONFIRMED:
                 deployment.change(one.key, cause="stopped")

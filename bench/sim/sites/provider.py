@@ -19,7 +19,7 @@ from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import Fail, Plan, Prepare, Retire, Stop, SwitchOver
 from deployments.remote.rules.believing import JobReport
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
-from deployments.rules.failures import REFUSED
+from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
 from deployments.rules.versions import Wanted
 
@@ -166,7 +166,7 @@ class Job(Deployment):
             self._go_on()
             self.do(SwitchOver("its orchestrator asks for it", (one,)))
         if let_go or not keeps_bids(self.world, self.rows.id, [one]):
-            failed = {"status": AllocationStatus.FAILED, "cause": REFUSED}
+            failed = {"status": AllocationStatus.FAILED, "cause": Cause.REFUSED}
             self.change(one.key, desired=Desired.RUN, attempt=one.attempt + 1, **failed)
         else:
             self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)

@@ -20,12 +20,9 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.document import healthcheck_of
 from deployments.ensemble.model import IMAGE, KEEP, HealthcheckSpec
 from deployments.ensemble.model import NONE as OFF
+from deployments.rules.states import HealthState
 
-NONE: Final = ""
-STARTING: Final = "starting"
-HEALTHY: Final = "healthy"
-UNHEALTHY: Final = "unhealthy"
-UNREADY: Final = frozenset({STARTING, UNHEALTHY})
+UNREADY: Final[frozenset[str]] = frozenset({HealthState.STARTING, HealthState.UNHEALTHY})
 EXCERPT: Final = 80
 STARTING_DIVISOR: Final = 10.0  # while starting, checks may take at most a tenth of the time
 _NS: Final = 1e9
@@ -76,19 +73,19 @@ class Health:
     counts_from: float
 
 
-def begin(plan: Plan, started_at: float, *, state: str = STARTING, failures: int = 0) -> Health:
+def begin(plan: Plan, started_at: float, *, state: str = HealthState.STARTING, failures: int = 0) -> Health:
     """Return the health of an allocation that started at `started_at`, or whose `state` is known already."""
-    return Health(state or STARTING, failures, started_at + plan.start_period_s + plan.interval_s)
+    return Health(state or HealthState.STARTING, failures, started_at + plan.start_period_s + plan.interval_s)
 
 
 def after(health: Health, plan: Plan, *, good: bool, at: float) -> Health:
     """Return the health after a check that ended at `at`."""
     if good:
-        return replace(health, state=HEALTHY, failures=0)
-    if health.state == STARTING and at < health.counts_from:
+        return replace(health, state=HealthState.HEALTHY, failures=0)
+    if health.state == HealthState.STARTING and at < health.counts_from:
         return health
     failures = health.failures + 1
-    state = UNHEALTHY if failures >= plan.retries else health.state
+    state = HealthState.UNHEALTHY if failures >= plan.retries else health.state
     return Health(state, failures, at + plan.interval_s)
 
 
@@ -99,7 +96,7 @@ def next_at(health: Health, plan: Plan, *, asked_at: float, answered_at: float) 
     checks of many allocations that start together must not slow them down.
     """
     pause = plan.interval_s
-    if health.state == STARTING:
+    if health.state == HealthState.STARTING:
         pause = min(pause, max(plan.starting_s, STARTING_DIVISOR * (answered_at - asked_at)))
     return max(asked_at + pause, answered_at)
 
@@ -109,7 +106,7 @@ def resumed_at(health: Health, plan: Plan, *, now: float, name: str) -> float:
 
     Healthy allocations are spread over one interval; all others are checked at once.
     """
-    if health.state != HEALTHY:
+    if health.state != HealthState.HEALTHY:
         return now
     return now + plan.interval_s * (zlib.crc32(name.encode()) % 1000) / 1000
 

@@ -16,7 +16,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.ensemble.model import AllocationSpec, Ensemble, SupervisorSpec
+from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, SupervisorSpec
 from deployments.rules.failures import OF_THE_MACHINE
 
 ONE: Final = "one"
@@ -101,14 +101,14 @@ def decide(
         return Decision(_with_shared(ensemble, (name,), order), scope=None)
     spec = ensemble.allocations[name]
     retries = sum(1 for restart in past if restart.scope == 0)
-    if spec.type == "task" and retries < spec.retry:
+    if spec.type == AllocationType.TASK and retries < spec.retry:
         return Decision(_with_shared(ensemble, (name,), order), pause_s(spec, retries), 0)
     levels = scopes(ensemble, name, order)
     for depth, scope in enumerate(levels):
         counted = _counted(spec, past, depth, now)
         if counted < _limit(spec):
             return Decision(_with_shared(ensemble, scope.chosen(), order), pause_s(spec, counted), depth)
-    return Decision(spent=bool(levels) or (spec.type == "task" and spec.retry > 0))
+    return Decision(spent=bool(levels) or (spec.type == AllocationType.TASK and spec.retry > 0))
 
 
 def sharers(ensemble: Ensemble, names: Iterable[str]) -> set[str]:

@@ -15,6 +15,8 @@ from deployments.allocation.rules import health
 from deployments.allocation.services.recovery import group_goes_on
 from deployments.ensemble.model import KEEP, HealthcheckSpec
 from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
+from deployments.rules.events import EventKind
+from deployments.rules.states import HealthState
 from deployments.services.timeline import announce, record
 
 FIELDS = (
@@ -51,14 +53,14 @@ class Checked:
 
 def first_health(check: HealthcheckSpec | None) -> dict[str, Any]:
     """Return the health fields of an attempt that has just been started."""
-    state = health.STARTING if check else health.NONE
+    state = HealthState.STARTING if check else HealthState.NONE
     return {"health": state, "health_detail": "", "health_failures": 0, "health_checked_at": None}
 
 
 def checked_on(node_id: UUID) -> list[Checked]:
     """Return the allocations to check on a node: they run, have a health check, and nobody has asked to stop them."""
     rows = Allocation.objects.filter(~STOPPING, node_id=node_id, status=Allocation.Status.RUNNING)
-    return [Checked(*row) for row in rows.exclude(health=health.NONE).order_by().values_list(*FIELDS)]
+    return [Checked(*row) for row in rows.exclude(health=HealthState.NONE).order_by().values_list(*FIELDS)]
 
 
 def specs_of(allocation_ids: Iterable[str]) -> dict[str, HealthcheckSpec]:
@@ -88,7 +90,7 @@ def unwaited(deployment: Deployment) -> health.Unwaited:
         if name not in needed and status == Allocation.Status.RUNNING and state in health.UNREADY
     }
     kept = frozenset(name for name, (_, check) in found.items() if check and check.on_unhealthy == KEEP)
-    ill = frozenset(name for name in kept if found[name][0] == health.UNHEALTHY)
+    ill = frozenset(name for name in kept if found[name][0] == HealthState.UNHEALTHY)
     return health.Unwaited(frozenset(found), kept, ill)
 
 
@@ -113,12 +115,12 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
         if before is None:
             return False
         attempt.update(health=state, **fields)
-        if state == health.HEALTHY:
+        if state == HealthState.HEALTHY:
             attempt.filter(up_at=None).update(up_at=timezone.now(), early_ends=0)
         allocation = Allocation.objects.defer("spec").get(pk=row.allocation_id)
         if state != before:
             _tell(deployment, allocation, before, state, failures, detail)
-        if state == health.HEALTHY and before == health.STARTING:
+        if state == HealthState.HEALTHY and before == HealthState.STARTING:
             group_goes_on(row.deployment_id)
         announce(deployment, [allocation.node_id])
     return True
@@ -128,8 +130,8 @@ def _tell(
     deployment: Deployment, allocation: Allocation, before: str, state: str, failures: int, detail: str
 ) -> None:
     text = f"{allocation} is {state}"
-    if state == health.HEALTHY and before == health.UNHEALTHY:
+    if state == HealthState.HEALTHY and before == HealthState.UNHEALTHY:
         text += " again"
-    elif state == health.UNHEALTHY:
+    elif state == HealthState.UNHEALTHY:
         text += f" after {failures} failure{'s' if failures > 1 else ''} in a row"
-    record(deployment, "health", f"{text}: {detail}", allocation=allocation, health=state)
+    record(deployment, EventKind.HEALTH, f"{text}: {detail}", allocation=allocation, health=state)

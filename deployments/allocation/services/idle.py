@@ -10,6 +10,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.allocation.rules.idle import Step, Told, idle, step
 from deployments.models import STOPPING, Allocation, AllocationSample
+from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
@@ -60,7 +61,7 @@ def _looked_at(row: Allocation, since: datetime, now: datetime) -> str:
 
 def _told(row: Allocation) -> Told | None:
     """Return the newest notice about the GPUs of this attempt."""
-    events = row.deployment.events.filter(kind="notice", allocation=row, data__has_key=KEY)
+    events = row.deployment.events.filter(kind=EventKind.NOTICE, allocation=row, data__has_key=KEY)
     found = events.filter(at__gte=row.started_at or row.created_at).order_by("-at", "-id").first()
     if found is None:
         return None
@@ -69,5 +70,5 @@ def _told(row: Allocation) -> Told | None:
 
 
 def _notice(row: Allocation, text: str, **said: float) -> None:
-    record(row.deployment, "notice", text, allocation=row, idle_gpus=said)
+    record(row.deployment, EventKind.NOTICE, text, allocation=row, idle_gpus=said)
     announce(row.deployment, [row.node_id])

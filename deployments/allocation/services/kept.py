@@ -13,6 +13,7 @@ from capabilities.selectors import site_context
 from deployments.ensemble.members.container import KEEP, KEEPING_SINCE
 from deployments.models import Allocation
 from deployments.rules import states
+from deployments.rules.failures import Cause
 from node.models import Peer
 
 ASKED = Q(**{f"spec__execution__params__{KEEP}": True})
@@ -65,4 +66,4 @@ def _may_start_again() -> Q:
     since = timezone.now() - timedelta(seconds=NUMBERS.crashed_kept_s)
     crashed_long_ago = Q(status=Allocation.Status.FAILED, deployment__completed_at__lte=since)
     retired = Q(desired=states.Desired.RETIRE, status__in=states.ALLOCATION_TERMINAL)
-    return startable & ~crashed_long_ago & ~retired & ~Q(reason="disk_limit")
+    return startable & ~crashed_long_ago & ~retired & ~Q(reason=Cause.DISK_LIMIT)

@@ -34,6 +34,7 @@ from deployments.allocation.services.recovery import (
     recovers,
 )
 from deployments.allocation.services.uptime import settle_soon
+from deployments.ensemble.model import AllocationType
 from deployments.models import (
     DOCUMENTS,
     RESTARTING,
@@ -44,7 +45,8 @@ from deployments.models import (
     Part,
 )
 from deployments.rules import states
-from deployments.rules.failures import failed
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause, failed
 from deployments.rules.states import Desired
 from deployments.services.timeline import announce, record
 from node.machine.services.ledger import allocate, release
@@ -67,7 +69,7 @@ DONE = Case(When(current=True, desired=Desired.RETIRE, then=Value(Desired.RUN.va
 class Ending:
     """How an execution ended: its named cause, a sentence about it, and the exit code if there was one."""
 
-    cause: str
+    cause: Cause
     detail: str = ""
     exit_code: int | None = None
 
@@ -152,7 +154,12 @@ def allocation_prepared(allocation: Allocation) -> None:
     with transaction.atomic():
         _lock(allocation.deployment_id)
         if allocation.held().update(prepared_at=timezone.now(), lease_until=None, progress=""):
-            record(allocation.deployment, "allocation", f"{allocation} is prepared", allocation=allocation)
+            record(
+                allocation.deployment,
+                EventKind.ALLOCATION,
+                f"{allocation} is prepared",
+                allocation=allocation,
+            )
             announce(allocation.deployment, [allocation.node_id])
 
 
@@ -172,7 +179,9 @@ def allocation_started(
     `exposed` are the TCP ports that the image or the ensemble names.
     """
     own = allocation.spec.get("healthcheck")
-    brought = dict(image_check) if image_check and (allocation.type == "service" or own) else None
+    brought = (
+        dict(image_check) if image_check and (allocation.type == AllocationType.SERVICE or own) else None
+    )
     with transaction.atomic():
         _lock(allocation.deployment_id)
         changed = (
@@ -201,7 +210,7 @@ def allocation_started(
         attempt_started(allocation, started_at or timezone.now())
         record(
             allocation.deployment,
-            "allocation",
+            EventKind.ALLOCATION,
             f"{allocation} started" + (f" (attempt {allocation.attempt})" if allocation.attempt > 1 else ""),
             allocation=allocation,
             status=Status.RUNNING,
@@ -241,7 +250,7 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
         attempt_ended(allocation, cause=cause, detail=ending.detail, exit_code=ending.exit_code, at=now)
         record(
             allocation.deployment,
-            "allocation",
+            EventKind.ALLOCATION,
             text,
             allocation=allocation,
             status=status,
@@ -271,7 +280,7 @@ def _verdict(allocation: Allocation, ending: Ending) -> tuple[str, str, str]:
 
     A service that exits by itself has failed, unless its restart policy accepts exit code 0.
     """
-    if ending.cause == "completed" and allocation.type == "task":
+    if ending.cause == Cause.COMPLETED and allocation.type == AllocationType.TASK:
         if allocation.restarting:
             return Status.COMPLETED, "completed", f"{allocation} completed before its group was restarted"
         if allocation.desired == Desired.RETIRE:
@@ -280,15 +289,15 @@ def _verdict(allocation: Allocation, ending: Ending) -> tuple[str, str, str]:
         if ending.detail.startswith(KILLED):
             return Status.TERMINATED, KILLED, f"{allocation} was {ending.detail}"
         return Status.TERMINATED, "stopped", f"{allocation} stopped"
-    if ending.cause == "completed" and _may_complete(allocation):
+    if ending.cause == Cause.COMPLETED and _may_complete(allocation):
         return Status.COMPLETED, "completed", f"{allocation} completed"
-    if ending.cause == "completed":
-        return Status.FAILED, "exited", f"{allocation} exited by itself, but it is a service"
+    if ending.cause == Cause.COMPLETED:
+        return Status.FAILED, Cause.EXITED, f"{allocation} exited by itself, but it is a service"
     return Status.FAILED, ending.cause[:40], failed(allocation, ending.cause, ending.detail)
 
 
 def _may_complete(allocation: Allocation) -> bool:
-    return allocation.type == "task" or allocation.workload.may_complete
+    return allocation.type == AllocationType.TASK or allocation.workload.may_complete
 
 
 def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> None:
@@ -302,10 +311,10 @@ def allocations_stop(rows: QuerySet[Allocation], desired: Desired, why: str) -> 
         else:
             unbegun.append(key)
     for allocation in with_all(Allocation.objects.filter(pk__in=unbegun)):
-        allocation_ended(allocation, Ending("stopped", "never started"))
+        allocation_ended(allocation, Ending(Cause.STOPPED, "never started"))
 
 
-def allocations_write_off(rows: QuerySet[Allocation], cause: str, detail: str, now: datetime) -> None:
+def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str, now: datetime) -> None:
     """Count allocations as ended without word of their nodes, and free what they hold on this site.
 
     A node that comes back removes whatever has such a row.

@@ -9,13 +9,13 @@ from datetime import datetime, timedelta
 from django.db.models import Exists, OuterRef, Q, QuerySet
 
 from deployments.allocation.rules import recovery
-from deployments.allocation.rules.health import STARTING
 from deployments.allocation.services.uptime import ended_early
 from deployments.ensemble.model import Ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.rules.failures import explain
-from deployments.rules.states import Desired
+from deployments.rules.states import Desired, HealthState
 from deployments.services.stop import fail_ask
 from deployments.services.timeline import record
 from deployments.version.selectors import ensemble_in
@@ -76,7 +76,7 @@ def due(now: datetime) -> Q:
     """
     others = Allocation.objects.filter(deployment_id=OuterRef("deployment_id"))
     stopping = others.filter(RESTARTING, STOPPING).exclude(status__in=states.ALLOCATION_TERMINAL)
-    unready = Q(health=STARTING) | Q(awaited_to_end=True) | Q(lease_until__gt=now)
+    unready = Q(health=HealthState.STARTING) | Q(awaited_to_end=True) | Q(lease_until__gt=now)
     awaited = (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
     lower = others.filter(awaited, level__lt=OuterRef("level"))
     start = _start_is_due(now) & Q(~Exists(stopping)) & Q(~Exists(lower))
@@ -136,7 +136,7 @@ def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, n
     soon = f"will restart in {decision.pause_s:g} s" if decision.pause_s else "restarts at once"
     record(
         deployment,
-        "recovery",
+        EventKind.RECOVERY,
         f"{row} {soon}: {why}",
         allocation=row,
         cause=cause,
@@ -146,7 +146,7 @@ def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, n
         if name != row.name and other.status == Status.RUNNING and not other.stopping:
             record(
                 deployment,
-                "recovery",
+                EventKind.RECOVERY,
                 f"{other} restarts together with {row}: {explain(cause)}",
                 allocation=other,
             )
@@ -199,6 +199,6 @@ def group_goes_on(deployment_id: str) -> None:
 
 def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str) -> None:
     text = f"{row} failed too often, most recently: {explain(cause)}"
-    record(deployment, "recovery", text, allocation=row, cause=cause)
+    record(deployment, EventKind.RECOVERY, text, allocation=row, cause=cause)
     if ensemble.escalation_strategy == "teardown":
         fail_ask(deployment, text)

@@ -10,7 +10,7 @@ from django.db.models import Count
 from capabilities.retention import delete
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation, AllocationSample, DeploymentEvent
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 
 
@@ -22,7 +22,7 @@ def replaced_forget(now: datetime) -> int:
     )
     # Usage is counted from the samples within hours. Exec sessions and held results have times of their own.
     counted = replaced.filter(ended_at__lt=now - timedelta(seconds=NUMBERS.allocation_samples_raw_s))
-    unneeded = counted.filter(held_bytes=0, exec_sessions=None).exclude(reason=UNCONFIRMED)
+    unneeded = counted.filter(held_bytes=0, exec_sessions=None).exclude(reason=Cause.UNCONFIRMED)
     many = replaced.order_by().values("deployment", "name").annotate(rows=Count("pk")).filter(rows__gt=most)
     gone = 0
     for deployment_id, name in list(many.values_list("deployment", "name")):

@@ -15,10 +15,11 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules import health
+from deployments.ensemble.model import AllocationType
 from deployments.models import DOCUMENTS, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.failures import OF_THE_MACHINE, explain, failed
+from deployments.rules.states import HealthState
 from deployments.services.timeline import announce
 from node.pages.rules.formats import count
 from node.wake import node_queue, wake
@@ -39,7 +40,9 @@ def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
     """Return the allocations on the node that have run for long enough to be up but are not marked so."""
     first = Q(early_ends=0, started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_s))
     again = Q(started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_again_s))
-    running = Allocation.objects.filter(node=node_id, status=Status.RUNNING, health=health.NONE, up_at=None)
+    running = Allocation.objects.filter(
+        node=node_id, status=Status.RUNNING, health=HealthState.NONE, up_at=None
+    )
     return running.filter(first | again)
 
 
@@ -64,7 +67,7 @@ def allocations_up(deployment_id: str, node_id: UUID, now: datetime) -> bool:
 
 def ended_early(row: Allocation, cause: str, now: datetime) -> bool:
     """Return whether an attempt that has just ended by itself is a service that was not up, or not for long."""
-    if row.type != "service" or cause in OF_THE_MACHINE:
+    if row.type != AllocationType.SERVICE or cause in OF_THE_MACHINE:
         return False
     long_enough = timedelta(seconds=NUMBERS.allocation_up_again_s)
     return row.up_at is None or row.started_at is None or now - row.started_at < long_enough
@@ -77,7 +80,7 @@ def trouble_of(deployment: Deployment) -> tuple[bool, str]:
     The sentence is empty if there is no problem.
     """
     restless = Q(early_ends__gt=0, up_at=None) & ~Q(status__in=states.ALLOCATION_TERMINAL)
-    ill = Q(status=Status.RUNNING, health=health.UNHEALTHY)
+    ill = Q(status=Status.RUNNING, health=HealthState.UNHEALTHY)
     kept = deployment.allocations.exclude(desired=states.Desired.RETIRE)
     rows = kept.filter(restless | ill | Q(status=Status.FAILED)).defer("spec")
     found = list(rows.order_by("-early_ends", "level", "pk")[:100])

@@ -12,8 +12,7 @@ from deployments.engine.rules import placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.retiring import may_move
-from deployments.rules.failures import ENDED_THERE, NODE_LOST
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.reasons import not_placed, too_late
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Status
 from node.pages.rules.formats import span
@@ -39,7 +38,7 @@ def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
 def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
     """Return why a provider gives an instance back, or ""."""
     if not one.active:
-        return one.detail if one.cause == NODE_LOST and one.desired in WANTED else ""
+        return one.detail if one.cause == Cause.NODE_LOST and one.desired in WANTED else ""
     silent_s = (now - job.confirmed_at).total_seconds()
     if one.desired is Desired.HOLD:
         expired = job.committed_until is not None and now > job.committed_until
@@ -123,7 +122,7 @@ def unconfirmed(facts: Facts, now: datetime) -> Iterator[Action]:
         if machine.lost_at is not None or machine.offline:
             word = "offline" if machine.offline else "lost"
             why = f"{machine.name} is {word}: what may still run there is removed when it is back"
-            yield WriteOff(why, there, UNCONFIRMED)
+            yield WriteOff(why, there, Cause.UNCONFIRMED)
     for site, there in grouped((one for one in facts.live if one.site), lambda one: one.site).items():
         part = facts.parts[site]
         if part.stop_asked_at is None or awaited(part, now):
@@ -132,4 +131,4 @@ def unconfirmed(facts: Facts, now: datetime) -> Iterator[Action]:
         if not part.tries:
             limit = span(NUMBERS.share_stop_max_s)
             why = f"{part.name} has not stopped its part within {limit}: it is asked again"
-        yield WriteOff(why, there, UNCONFIRMED)
+        yield WriteOff(why, there, Cause.UNCONFIRMED)

@@ -14,7 +14,7 @@ from deployments.engine.facts import Facts, Instance, Machine, Part
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules.groups import grouped
 from deployments.remote.rules.leases import patience
-from deployments.rules.failures import NODE_LOST
+from deployments.rules.failures import Cause
 from deployments.rules.states import Desired
 from node.pages.rules.formats import span
 
@@ -51,7 +51,7 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
                 f"{part.name} is lost, and its lease is over",
             )
         if gone:
-            yield WriteOff(why, gone, NODE_LOST)
+            yield WriteOff(why, gone, Cause.NODE_LOST)
 
 
 def _long_lost(machine: Machine, now: datetime) -> bool:

@@ -9,7 +9,7 @@ from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import Action, Discard, Explain, Retire
 from deployments.engine.rules import wording
 from deployments.engine.rules.groups import grouped
-from deployments.rules.failures import LEASE_OVER, NODE_LOST, REFUSED, STOPPED_THERE
+from deployments.rules.failures import Cause
 from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
 
 
@@ -18,8 +18,10 @@ def may_move(one: Instance) -> bool:
     if one.status is not AllocationStatus.FAILED or one.desired not in WANTED or one.resuming:
         return False
     if not one.site:
-        return one.cause == NODE_LOST  # nothing else is written off on a node of this site
-    return one.cause == LEASE_OVER or (one.leased and one.cause in (NODE_LOST, STOPPED_THERE, REFUSED))
+        return one.cause == Cause.NODE_LOST  # nothing else is written off on a node of this site
+    return one.cause == Cause.LEASE_OVER or (
+        one.leased and one.cause in (Cause.NODE_LOST, Cause.STOPPED_THERE, Cause.REFUSED)
+    )
 
 
 def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:

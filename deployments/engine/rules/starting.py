@@ -8,7 +8,7 @@ from datetime import datetime
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import Action, Prepare, Resume, Start, StopPredecessors, SwitchOver, WriteOff
 from deployments.engine.rules.groups import grouped
-from deployments.rules.failures import DEPENDENCY_FAILED
+from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired
 
 
@@ -64,7 +64,7 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
     doomed = grouped((one for one in own if not one.begun), lambda one: _failed_before(facts, one))
     doomed.pop("", None)
     if doomed:
-        yield from (WriteOff(why, instances, DEPENDENCY_FAILED) for why, instances in doomed.items())
+        yield from (WriteOff(why, instances, Cause.DEPENDENCY_FAILED) for why, instances in doomed.items())
         return
     for level, members in grouped(own, lambda one: one.level).items():
         if unbegun := tuple(one for one in members if not one.begun):

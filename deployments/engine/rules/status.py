@@ -10,7 +10,7 @@ from deployments.engine.facts import Facts, Won
 from deployments.engine.rules import wording
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.starting import committing
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import TERMINAL, AllocationStatus, Desired, Status
 from node.pages.rules.formats import count
@@ -54,7 +54,9 @@ def _stopping(facts: Facts, now: datetime) -> Standing:
         return Standing(Status.SHUTTING_DOWN, news, reason, () if left_queue else None)
     if facts.failure:
         return Standing(Status.FAILED, facts.failure, facts.failure)
-    names = sorted({wording.place_of(facts, one) for one in facts.instances if one.cause == UNCONFIRMED})
+    names = sorted(
+        {wording.place_of(facts, one) for one in facts.instances if one.cause == Cause.UNCONFIRMED}
+    )
     news = f"asked to stop, {', '.join(names)} not reached yet" if names else "everything is stopped"
     return Standing(Status.COMPLETED, news, "")
 

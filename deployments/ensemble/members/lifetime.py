@@ -5,7 +5,7 @@ from __future__ import annotations
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble import fragments
 from deployments.ensemble.members.fields import Fields, Shape, read_duration
-from deployments.ensemble.model import COMPLETED, READY_WHEN, STARTED, RestartSpec
+from deployments.ensemble.model import COMPLETED, READY_WHEN, STARTED, AllocationType, RestartSpec
 
 MEMBERS: fragments.Schema = {
     "max": fragments.COUNT | {"description": "restarts within the time; one more escalates"},
@@ -48,7 +48,7 @@ def read_restart(top: Fields) -> RestartSpec | None:
 def read_retry(top: Fields, kind: str) -> int:
     """Return how often a failed task runs again."""
     retry = top.integer("retry", 0, MAX_RETRY)
-    if retry and kind == "service":
+    if retry and kind == AllocationType.SERVICE:
         top.error("retry", "a service is not retried", "retry is for tasks; write `restart: {max: ..}`")
     return retry
 
@@ -56,7 +56,7 @@ def read_retry(top: Fields, kind: str) -> int:
 def read_ready_when(top: Fields, kind: str) -> str:
     """Return whether dependents wait for the start of the allocation or for its end."""
     found = top.choice("ready_when", READY_WHEN, STARTED)
-    if found == COMPLETED and kind == "service":
+    if found == COMPLETED and kind == AllocationType.SERVICE:
         top.error("ready_when", "a service does not complete", "write `type: task`, or a `healthcheck`")
     return found
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from django.db import transaction
 
+from deployments.ensemble.model import AllocationType
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.services.stop import stop_ask
@@ -27,7 +28,7 @@ def node_drain(call: Call, *, reason: str, stop: bool) -> int:
 
 
 def _with_services(node: Node) -> list[Deployment]:
-    here = Allocation.objects.filter(node=node, type="service")
+    here = Allocation.objects.filter(node=node, type=AllocationType.SERVICE)
     ids = here.exclude(status__in=states.ALLOCATION_TERMINAL).values("deployment_id")
     return list(Deployment.objects.filter(pk__in=ids, status__in=states.UNFINISHED).order_by("created_at"))
 

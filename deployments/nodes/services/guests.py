@@ -10,6 +10,7 @@ from datetime import datetime
 
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import GUEST_HOURS, closes_at
 from node.models import Node
@@ -37,8 +38,8 @@ def guests_due(node: Node, now: datetime) -> list[str]:
 def _notice(deployment: Deployment, node: Node, ends_at: datetime) -> None:
     """Note once on the timeline when the deployment has to leave."""
     until = ends_at.isoformat()
-    if deployment.events.filter(kind="notice", data__until=until, data__node=node.name).exists():
+    if deployment.events.filter(kind=EventKind.NOTICE, data__until=until, data__node=node.name).exists():
         return
     text = f"{node.name} is for its owners from {ends_at:%a %H:%M %Z}: save until then; it goes on elsewhere or later"
-    record(deployment, "notice", text, until=until, node=node.name)
+    record(deployment, EventKind.NOTICE, text, until=until, node=node.name)
     announce(deployment)

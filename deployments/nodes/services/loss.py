@@ -18,6 +18,7 @@ from datetime import datetime
 
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
+from deployments.rules.events import EventKind
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import confirm_ends_on
 from deployments.version.selectors import wanted_in
@@ -59,7 +60,7 @@ def _tell(node: Node, text: str) -> None:
         names = ", ".join(
             str(row) for row in running.filter(deployment=deployment).only("ensemble_node", "name")
         )
-        record(deployment, "notice", f"{names}: {text}", node=node.name)
+        record(deployment, EventKind.NOTICE, f"{names}: {text}", node=node.name)
         announce(deployment, [node.pk])
 
 

@@ -12,6 +12,8 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.allocation.services.lifecycle import Ending, allocation_ended, with_all
 from deployments.models import Allocation
 from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause
 from deployments.services.stop import ADVANCE, fail_ask
 from deployments.services.timeline import record
 from node.actors.registry import Call
@@ -43,11 +45,11 @@ def node_give_up(call: Call, *, force: bool) -> int:
     for row in left:
         with transaction.atomic():
             fail_ask(row.deployment, why)
-            record(row.deployment, "shutdown", f"shutdown because {why}", actor=call.invoker.did)
+            record(row.deployment, EventKind.SHUTDOWN, f"shutdown because {why}", actor=call.invoker.did)
             wake(ADVANCE, row.deployment_id, queue="orchestrator")
             row.desired = states.Desired.RETIRE
             Allocation.objects.filter(pk=row.pk).update(desired=row.desired)
-            allocation_ended(row, Ending("gone", why))
+            allocation_ended(row, Ending(Cause.GONE, why))
     with transaction.atomic():
         leave(node, call.now)
         Onboarding.objects.filter(node=node).delete()

@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Protocol
 
 from deployments.rules import states
+from deployments.rules.events import EventKind
 
 STEPS = ("Preparing", "Bids", "Committing", "Provisioning", "Running")
 _REACHED: dict[str, int] = {
@@ -44,9 +45,9 @@ def starts(created: datetime, bids_at: datetime | None, events: Sequence[Happene
     """Return when each step began. A repeated step counts from its last start, and all after a new start."""
     begun: list[datetime | None] = [created, bids_at, None, None, None]
     for event in events:
-        if event.kind == "status" and event.data.get("from") in states.TERMINAL:
+        if event.kind == EventKind.STATUS and event.data.get("from") in states.TERMINAL:
             begun = [event.at, bids_at if bids_at and bids_at > event.at else event.at, event.at, None, None]
-        target = event.data.get("to") if event.kind == "status" else None
+        target = event.data.get("to") if event.kind == EventKind.STATUS else None
         if target == states.COMMITTING:
             begun[2] = event.at
         elif target == states.PROVISIONING:

@@ -24,6 +24,7 @@ from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
 from deployments.rules.demand import Demand
+from deployments.rules.events import EventKind
 from deployments.rules.reasons import Line, line, may_pass, queued_for
 from deployments.selectors import in_queue
 from deployments.services.timeline import announce, record
@@ -188,7 +189,7 @@ def enter(deployment: Deployment, reasons: list[Line], *, most_s: float | None =
     )
     deployment.queued_at, deployment.reason, deployment.reasons = queued_at, reason, reasons
     if first:
-        record(deployment, "queue", reason, status="queued")
+        record(deployment, EventKind.QUEUE, reason, status="queued")
     announce(deployment)
 
 
@@ -217,7 +218,7 @@ def leave(deployment: Deployment) -> None:
         deadline_at=deployment.deadline_at,
         queue_until=deployment.queue_until,
     )
-    record(deployment, "queue", f"left the queue after {span(waited.total_seconds())}")
+    record(deployment, EventKind.QUEUE, f"left the queue after {span(waited.total_seconds())}")
     behind = waiting(deployment.orchestrator).values_list("pk", flat=True)[: NUMBERS.queue_told_max]
     changed(*(f"deployment.{pk}" for pk in behind))  # they have another place now
 

@@ -5,11 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import datetime
 
-from deployments.allocation.rules.health import HEALTHY, NONE
 from deployments.remote.rules.reports import InstanceReport, Observed
-from deployments.rules.failures import LEASE_OVER, STOPPED_THERE
-from deployments.rules.outcomes import UNCONFIRMED
-from deployments.rules.states import SHUTTING_DOWN, UNWANTED, AllocationStatus, Desired
+from deployments.rules.failures import Cause
+from deployments.rules.states import SHUTTING_DOWN, UNWANTED, AllocationStatus, Desired, HealthState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,7 +43,7 @@ def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -
     if (
         not one.tells_up
         and observed.status == AllocationStatus.RUNNING
-        and observed.health in (NONE, HEALTHY)
+        and observed.health in (HealthState.NONE, HealthState.HEALTHY)
     ):
         return replace(observed, up_at=known.up_at or now)
     stopped = observed.status in (AllocationStatus.TERMINATED, AllocationStatus.STOPPED)
@@ -56,7 +54,7 @@ def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -
         # A part that ends as a whole is lost only when all of it has ended.
         return replace(observed, status=known.status, reason=known.reason, ended_at=None)
     why = one.given_back or job.reason or observed.detail or "stopped by its provider"
-    cause = LEASE_OVER if one.given_back or job.lease_over else STOPPED_THERE
+    cause = Cause.LEASE_OVER if one.given_back or job.lease_over else Cause.STOPPED_THERE
     return replace(
         observed, status=AllocationStatus.FAILED, reason=cause, detail=why.replace("\x00", "")[:4000]
     )
@@ -64,7 +62,7 @@ def believed(known: Known, one: InstanceReport, job: JobReport, now: datetime) -
 
 def _may_tell(known: Known, observed: Observed) -> bool:
     """Say whether a report counts. An earlier end does not end an attempt that has just been asked for."""
-    if known.reason == UNCONFIRMED:
+    if known.reason == Cause.UNCONFIRMED:
         return observed.ended
     unseen = not known.confirmed and known.desired_attempt > observed.attempt
     earlier = known.status == AllocationStatus.PENDING and observed.attempt < known.attempt

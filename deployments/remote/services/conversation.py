@@ -24,7 +24,7 @@ from deployments.remote.services.parts import instances_of
 from deployments.remote.services.received_reports import gone, part_heard, ports_of, report_take, unreconciled
 from deployments.remote.services.wanted import Due
 from deployments.rules import states
-from deployments.rules.failures import REFUSED
+from deployments.rules.failures import Cause
 from deployments.rules.paths import ALLOCATE, COMMIT, PART
 from deployments.rules.states import Desired, PartState
 from deployments.services.unconfirmed_ends import ends_known, settle
@@ -134,7 +134,7 @@ def _instance_answered(part: Part, row: Allocation, *, accepted: bool, why: str 
         # The next attempt has the next number there, too, so an older report cannot end it.
         unchanged.filter(attempt=row.attempt).update(attempt=row.attempt + 1)
     elif resumes:
-        unchanged.update(status=Allocation.Status.FAILED, reason=REFUSED, detail=why)
+        unchanged.update(status=Allocation.Status.FAILED, reason=Cause.REFUSED, detail=why)
         unreconciled(part.deployment)
     unchanged.update(generation=part.observed_generation, desired_attempt=0)
 
@@ -148,7 +148,7 @@ def _ended(part: Part, now: datetime) -> None:
         tries=0,
         trouble="",
     )
-    allocations_write_off(instances_of(part), "stopped", "stopped", now)
+    allocations_write_off(instances_of(part), Cause.STOPPED, "stopped", now)
     ends_known(instances_of(part))
     settle(part.deployment_id)
     ensemble_ungrant(part.site, part.deployment_id)
@@ -205,7 +205,7 @@ def _not_kept(part: Part, message: Due, problem: dict[str, object], now: datetim
     """Note that a site has not kept its bid. Instances that only hold room cannot run, so they have failed."""
     held = Allocation.objects.filter(pk__in=message.commits, desired=Desired.HOLD)
     nodes = ", ".join(held.order_by("ensemble_node").values_list("ensemble_node", flat=True).distinct())
-    allocations_write_off(held, REFUSED, str(problem.get("detail", "")), now)
+    allocations_write_off(held, Cause.REFUSED, str(problem.get("detail", "")), now)
     state = PartState.REFUSED if message.behavior == ALLOCATE else part.state
     Part.objects.filter(pk=part.pk).update(state=state, problem=problem | {"nodes": nodes}, refused_at=now)
     unreconciled(part.deployment)

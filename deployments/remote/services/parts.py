@@ -20,6 +20,7 @@ from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
 from deployments.ensemble.parts import addresses_of
 from deployments.models import Allocation, Bid, Deployment, Part
 from deployments.remote.rules.parts import begins, state_when_told
+from deployments.rules.events import EventKind
 from deployments.rules.states import Desired, PartState
 from deployments.services.timeline import record
 from node.models import Node, Peer
@@ -141,7 +142,7 @@ def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     for peer in Peer.objects.filter(did__in=list(names)):
         if not peer.reaches(KEEPING_SINCE):
             lost = f"a restart of {', '.join(names[peer.did])} loses all files that are not in a named volume"
-            record(deployment, "notice", f"{peer} runs a release before {KEEPING_SINCE}: {lost}")
+            record(deployment, EventKind.NOTICE, f"{peer} runs a release before {KEEPING_SINCE}: {lost}")
 
 
 def environment_of(deployment: Deployment) -> dict[str, str]:

@@ -24,8 +24,8 @@ from deployments.remote.rules.wishes import wish_sent
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
 from deployments.rules import states
-from deployments.rules.failures import REFUSED, STOPPED_THERE, failed
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.events import EventKind
+from deployments.rules.failures import Cause, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
@@ -50,7 +50,7 @@ def unreconciled(deployment: Deployment) -> None:
 def part_heard(part: Part, now: datetime) -> None:
     """Note that the site of a part is there. If it has something to be told, that is due now."""
     if part.lost_at is not None:
-        record(part.deployment, "recovery", f"{site_name(part.site)} reports again", site=part.site)
+        record(part.deployment, EventKind.RECOVERY, f"{site_name(part.site)} reports again", site=part.site)
         announce(part.deployment)
     waits = part.behind or part.state == PartState.REVERTING
     if waits and (part.tries or part.lost_at):
@@ -84,7 +84,7 @@ def _take_generation(part: Part, report: JobState) -> None:
 
 
 def _take_instances(part: Part, report: JobState, now: datetime) -> None:
-    over = Q(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL) & ~Q(reason=UNCONFIRMED)
+    over = Q(desired=Desired.RETIRE, status__in=ALLOCATION_TERMINAL) & ~Q(reason=Cause.UNCONFIRMED)
     rows = {
         (row.name, row.round): row
         for row in instances_of(part).exclude(over).select_related("node").defer("spec")
@@ -123,7 +123,7 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
 
 def _open_to(part: Part, row: Allocation, one: InstanceReport) -> bool:
     """Say whether a report may change an instance. An ended one runs again if a message to its inbox has started it."""
-    if row.status not in ALLOCATION_TERMINAL or row.reason == UNCONFIRMED:
+    if row.status not in ALLOCATION_TERMINAL or row.reason == Cause.UNCONFIRMED:
         return True
     if part.state != PartState.ALLOCATED or part.deployment.stopping or one.observed.attempt <= row.attempt:
         return False
@@ -136,8 +136,8 @@ def _open_to(part: Part, row: Allocation, one: InstanceReport) -> bool:
 def gone(rows: QuerySet[Allocation], now: datetime) -> None:
     """Write off instances that their site does not have. One that was to start there may get another place."""
     rows.filter(status=Status.PENDING).update(leased=True)
-    allocations_write_off(rows.filter(desired__in=states.UNWANTED), "stopped", "stopped", now)
-    allocations_write_off(rows, STOPPED_THERE, "its site no longer has it", now)
+    allocations_write_off(rows.filter(desired__in=states.UNWANTED), Cause.STOPPED, "stopped", now)
+    allocations_write_off(rows, Cause.STOPPED_THERE, "its site no longer has it", now)
 
 
 def _known(part: Part, row: Allocation) -> Known:
@@ -173,7 +173,7 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
         wake(KEEP_LOG, row.pk, queue=NETWORK)
     if (row.status, row.attempt) != before:
         data = {"status": row.status, "cause": row.reason, "exit_code": row.exit_code}
-        record(deployment, "allocation", _sentence(row), allocation=row, actor="", **data)
+        record(deployment, EventKind.ALLOCATION, _sentence(row), allocation=row, actor="", **data)
     return True
 
 
@@ -184,7 +184,9 @@ def _ports_taken(row: Allocation, one: InstanceReport, now: datetime) -> bool:
         ports, host = ports_of(row, one.ports), one.host or row.host
     except (LookupError, ValueError):
         if row.desired == Desired.HOLD:
-            allocations_write_off(rows, REFUSED, "its answer cannot be used: the ports do not match", now)
+            allocations_write_off(
+                rows, Cause.REFUSED, "its answer cannot be used: the ports do not match", now
+            )
         return row.desired == Desired.HOLD
     return (ports, host) != (row.ports, row.host) and bool(rows.update(ports=ports, host=host))
 

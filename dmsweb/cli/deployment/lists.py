@@ -9,7 +9,7 @@ from typing import Any
 import click
 
 from capabilities.rules.times import point
-from deployments.rules.outcomes import OUTCOMES
+from deployments.rules.outcomes import Outcome
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import bid_row, round_of
@@ -150,7 +150,7 @@ def get(
     if given := [name for name, value in asked.items() if value]:
         raise click.UsageError(f"--{given[0]} works only with `get events`")
     params = {"search": search, "ordering": sort, "limit": limit, "offset": offset, "replaced": replaced}
-    ended = what == "deployments" and status in OUTCOMES
+    ended = what == "deployments" and status in list(Outcome)
     params["verdict" if what == "bids" else "outcome" if ended else "status"] = status
     if of:
         found = session.deployment(of)["id"]

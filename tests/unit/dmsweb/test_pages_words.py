@@ -82,7 +82,7 @@ def test_ids_are_shortened_in_the_middle():
 
 def test_every_stored_state_has_a_look():
     for choices in (Deployment.Status, Allocation.Status, Bid.Verdict, Reservation.State):
-        for value in choices.values:
+        for value in choices:
             assert value.lower() in STATES, value
 
 

@@ -26,6 +26,7 @@ from typing import Final
 import psutil
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.model import AllocationType
 from workers.executors.base import Cause, Execution, ExecutorError
 from workers.executors.docker.engine import Engine
 
@@ -81,7 +82,9 @@ def with_engine(engine: Engine, found: Execution, kind: str) -> tuple[Cause, str
     if found.exit_code is None or found.started_at is None or found.ended_at is None:
         return None
     killed = found.exit_code in CODES
-    if not killed and not (found.cause in OWN_ENDS and (kind == "service" or (kind and found.exit_code))):
+    if not killed and not (
+        found.cause in OWN_ENDS and (kind == AllocationType.SERVICE or (kind and found.exit_code))
+    ):
         return None
     began = engine_began(engine.address)
     if began is None or not between(began, found.started_at, found.ended_at):

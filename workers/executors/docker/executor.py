@@ -16,6 +16,7 @@ from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
@@ -365,7 +366,7 @@ class DockerExecutor(Defaults):
 
     def _record(self, request: ExecutionRequest, container: str) -> None:
         """Record the output of a task, because a person may need every byte of it and without delay."""
-        if request.type == "task":
+        if request.type == AllocationType.TASK:
             folder = self._recording(request.execution_id).folder
             attach(self._engine, container, folder, request.covers)
 

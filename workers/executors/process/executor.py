@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
+from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
@@ -379,7 +380,7 @@ class ProcessExecutor(Defaults):
             attempt=1,
             node_did=self.node_did,
             owner_did=self.node_did,
-            type="task",
+            type=AllocationType.TASK,
             params={"cmd": ["true"]},
             cpu_centicores=100,
             ram_bytes=64 << 20,

@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from deployments.allocation.rules import health
 from deployments.ensemble.model import HealthcheckSpec
+from deployments.rules.states import HealthState
 
 PLANS = st.builds(
     health.Plan,
@@ -36,14 +37,14 @@ def test_states_follow_the_answers(plan, answers):
         bad_in_a_row = 0 if good else bad_in_a_row + 1
         ever_good = ever_good or good
         if good:
-            assert (stands.state, stands.failures) == (health.HEALTHY, 0)
+            assert (stands.state, stands.failures) == (HealthState.HEALTHY, 0)
         assert stands.failures <= bad_in_a_row
-        assert (stands.state == health.UNHEALTHY) == (stands.failures >= plan.retries)
+        assert (stands.state == HealthState.UNHEALTHY) == (stands.failures >= plan.retries)
         if not ever_good:
-            assert stands.state != health.HEALTHY
+            assert stands.state != HealthState.HEALTHY
             if at < plan.start_period_s + plan.interval_s:
-                assert (stands.state, stands.failures) == (health.STARTING, 0)
-        if before.state == health.HEALTHY and not good:
+                assert (stands.state, stands.failures) == (HealthState.STARTING, 0)
+        if before.state == HealthState.HEALTHY and not good:
             assert stands.failures == before.failures + 1
 
 
@@ -52,7 +53,7 @@ def test_asking_often_at_the_start_uses_up_no_retries(plan):
     counted = [
         at
         for at, _, before, stands in played(plan, [(False, 0.0)] * 2000)
-        if stands.failures > before.failures and before.state == health.STARTING
+        if stands.failures > before.failures and before.state == HealthState.STARTING
     ]
     assert len(counted) <= plan.retries
     gaps = [later - earlier for earlier, later in zip(counted, counted[1:], strict=False)]
@@ -61,27 +62,35 @@ def test_asking_often_at_the_start_uses_up_no_retries(plan):
         assert counted[0] >= plan.start_period_s + plan.interval_s * 0.999
 
 
-@given(PLANS, st.integers(0, 9), st.sampled_from([health.HEALTHY, health.UNHEALTHY, health.STARTING, ""]))
+@given(
+    PLANS,
+    st.integers(0, 9),
+    st.sampled_from([HealthState.HEALTHY, HealthState.UNHEALTHY, HealthState.STARTING, ""]),
+)
 def test_a_restarted_worker_goes_on_from_what_was_written(plan, failures, state):
     begun = health.begin(plan, -1000.0, state=state, failures=failures)
-    assert begun.state == (state or health.STARTING)
+    assert begun.state == (state or HealthState.STARTING)
     after = health.after(begun, plan, good=False, at=0.0)
     assert after.failures == failures + 1
-    assert (after.state == health.UNHEALTHY) == (failures + 1 >= plan.retries or state == health.UNHEALTHY)
+    assert (after.state == HealthState.UNHEALTHY) == (
+        failures + 1 >= plan.retries or state == HealthState.UNHEALTHY
+    )
 
 
-@given(PLANS, st.floats(0, 100), st.floats(0, 30), st.sampled_from([health.STARTING, health.HEALTHY]))
+@given(
+    PLANS, st.floats(0, 100), st.floats(0, 30), st.sampled_from([HealthState.STARTING, HealthState.HEALTHY])
+)
 def test_what_starts_is_asked_sooner_but_not_all_the_time(plan, asked, took, state):
     stands = health.Health(state, 0, 0.0)
     again = health.next_at(stands, plan, asked_at=asked, answered_at=asked + took)
     assert asked + took <= again <= max(asked + plan.interval_s, asked + took)
-    if state == health.STARTING and took * 10 < plan.interval_s:
+    if state == HealthState.STARTING and took * 10 < plan.interval_s:
         assert again - asked >= took * 9.99
 
 
 @given(PLANS, st.text(max_size=20))
 def test_a_worker_that_begins_spreads_what_was_healthy(plan, name):
-    healthy = health.begin(plan, 0.0, state=health.HEALTHY)
+    healthy = health.begin(plan, 0.0, state=HealthState.HEALTHY)
     assert 50.0 <= health.resumed_at(healthy, plan, now=50.0, name=name) < 50.0 + plan.interval_s
     assert health.resumed_at(health.begin(plan, 0.0), plan, now=50.0, name=name) == 50.0
 

@@ -20,7 +20,7 @@ from deployments.placement.services import edges
 from deployments.placement.services.edges import edges_measure
 from deployments.remote.services.provider_messages import bids_arrived
 from deployments.rules import states
-from deployments.rules.failures import NODE_LOST
+from deployments.rules.failures import Cause
 from node.models import Node, Onboarding, Peer
 from tests.unit.deployments import world
 from tests.unit.deployments.played_site import CHANGING, WHOLE, Provider, again, bids_in, steps, submitted
@@ -173,7 +173,7 @@ def test_the_way_to_what_runs_elsewhere_is_measured_for_what_only_this_site_may_
     world.started(Allocation.objects.get(name="one"))
     assert deployment_advance(deployment.pk) == states.RUNNING
     # As if its machine had been lost.
-    allocations_write_off(deployment.allocations.filter(name="one"), NODE_LOST, "lost", timezone.now())
+    allocations_write_off(deployment.allocations.filter(name="one"), Cause.NODE_LOST, "lost", timezone.now())
     deployment_advance(deployment.pk)
     bids_in(deployment)
     assert [link["error"] for link in BidRequest.objects.latest("pk").links] == [""]

@@ -15,7 +15,7 @@ from deployments.models import Allocation, BidRequest, Deployment, Part
 from deployments.remote.rules.leases import LATE, SILENT
 from deployments.remote.services.leases import lease_of
 from deployments.rules import states
-from deployments.rules.failures import STOPPED_THERE
+from deployments.rules.failures import Cause
 from node.models import Node, Onboarding
 from node.peers.exclusions import ended_note
 from tests.unit.deployments import world
@@ -222,7 +222,7 @@ def test_what_was_ended_before_another_was_lost_is_not_placed_anew_with_it(
     there.states = {"one": "running", "two": "running"}
     deployment = running(here, there, allocations=allocations, nodes=nodes)
     handed_over(deployment, "two")
-    Allocation.objects.filter(name="two").update(status="failed", reason=STOPPED_THERE, leased=False)
+    Allocation.objects.filter(name="two").update(status="failed", reason=Cause.STOPPED_THERE, leased=False)
     lost(deployment)
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.UPDATING

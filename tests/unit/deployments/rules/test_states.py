@@ -11,8 +11,8 @@ from deployments.rules import states
 
 
 def test_the_table_knows_every_stored_status() -> None:
-    assert set(states.ARROWS) == set(Deployment.Status.values)
-    assert set(states.ALLOCATION_ARROWS) == set(Allocation.Status.values)
+    assert set(states.ARROWS) == set(Deployment.Status)
+    assert set(states.ALLOCATION_ARROWS) == set(Allocation.Status)
 
 
 def test_each_arrow_of_the_design_page_is_in_the_table() -> None:

@@ -11,7 +11,7 @@ from bench.sim.sites.world import BEGIN
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status
 from tests.unit.deployments.engine.any_order.network import Network, Step
 
@@ -110,7 +110,7 @@ def sites_hold_what_is_wanted(network: Network, deployment: Orchestrated) -> Non
         assert held == {one.key for one in facts.live if one.site == site.name}
         assert held or job is None or job.rows.ended, f"{job} has nothing, and is {job.rows.status}"
         assert held or site.name not in facts.parts or facts.parts[site.name].state is PartState.ENDED
-    assert not any(one.cause == UNCONFIRMED for one in facts.instances)
+    assert not any(one.cause == Cause.UNCONFIRMED for one in facts.instances)
     assert not (facts.ended and facts.live)
 
 

@@ -23,7 +23,7 @@ from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node, Weather
 from deployments.engine.facts import Instance
-from deployments.rules.outcomes import UNCONFIRMED
+from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Status
 from deployments.rules.versions import Wanted
 from tests.support.examples import examples
@@ -246,7 +246,7 @@ class AnyOrder(RuleBasedStateMachine):
     def _start_deployment(self, *chosen: Instance) -> None:
         deployment = self.deployment
         others = (one for one in self.network.home.deployments.values() if one not in deployment.predecessors)
-        unconfirmed = any(one.cause == UNCONFIRMED for one in deployment.rows.instances)
+        unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in deployment.rows.instances)
         if self.network.home.up and not unconfirmed and all(one.rows.ended for one in others):
             deployment.start(chosen)
 

@@ -1,0 +1,24 @@
+"""The kinds of lines on a deployment's timeline."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+
+class EventKind(StrEnum):
+    """What a line of the timeline is about. Programs filter by these values."""
+
+    STATUS = "status"
+    NOTICE = "notice"
+    BID = "bid"
+    COMMIT = "commit"
+    QUEUE = "queue"
+    ALLOCATION = "allocation"
+    PROGRESS = "progress"
+    HEALTH = "health"
+    RECOVERY = "recovery"
+    EXEC = "exec"
+    RESULTS = "results"
+    PUBLISH = "publish"
+    SHUTDOWN = "shutdown"
+    START = "start"  # somebody started an ended deployment again
