@@ -50,7 +50,7 @@ class Plan:
 
     seed: int
     rounds: tuple[Round, ...] = field(default=())
-    # Of the web processes, and of the workers. More than one share a PostgreSQL.
+    # Of the web processes, and of the workers. More than one batch a PostgreSQL.
     processes: int = 1
 
     def submissions(self) -> list[Submission]:
@@ -70,10 +70,10 @@ def plan(seed: int, *, rounds: int = 3, deployments: int = 30, processes: int = 
     further = [f"{kind}-{number}" for kind in ("worker", "web") for number in range(2, processes + 1)]
     made = []
     for number in range(rounds):
-        share = names[number::rounds]
+        batch = names[number::rounds]
         submissions = tuple(
             sorted(
-                (_submission(chance, kind, f"chaos-{number}-{index}") for index, kind in enumerate(share)),
+                (_submission(chance, kind, f"chaos-{number}-{index}") for index, kind in enumerate(batch)),
                 key=lambda one: one.at_s,
             )
         )

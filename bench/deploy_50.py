@@ -3,7 +3,7 @@
 `deploy-50` is one deployment of 50 allocations, `deploy-50-apart` 50 deployments of one allocation each, sent at once.
 The floor is 50 times create and start by the Docker SDK on 8 threads, Swarm a service of 50 replicas. All in turn, on
 one engine of the bench's own, which takes root and dockerd. Everybody gets the same: limits, as what starts a container
-runs within its share of the CPU already, so that a small one decides how long that takes; and a network in which names
+runs within its CPU limit already, so that a small one decides how long that takes; and a network in which names
 are resolved, one a deployment, which costs the engine as much again. What 50 containers take on the default bridge,
 where they do not find each other, is told beside it.
 """

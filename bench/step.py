@@ -84,12 +84,13 @@ def _running(count: int) -> Deployment:
 def _end_one(deployment: Deployment) -> None:
     """End an allocation, and wish its next attempt."""
     from deployments.allocation.services.lifecycle import Ending, allocation_ended
+    from deployments.rules.failures import Cause
     from deployments.rules.states import AllocationStatus, Desired
 
     row = deployment.allocations.filter(status=AllocationStatus.RUNNING).earliest("pk")
     rows = deployment.allocations.filter(pk=row.pk)
     rows.update(desired=Desired.STOP)
-    allocation_ended(rows.get(), Ending("stopped"))
+    allocation_ended(rows.get(), Ending(Cause.STOPPED))
     rows.update(desired=Desired.RUN, desired_attempt=row.attempt + 1)
 
 

@@ -19,6 +19,17 @@ FORMERLY: Mapping[str, str] = MappingProxyType(
     {
         "DMS_ONBOARD_MIN_PERCENT": "DMS_ONBOARD_MIN_SHARE_PERCENT",
         "DMS_ONBOARD_MAX_PERCENT": "DMS_ONBOARD_MAX_SHARE_PERCENT",
+        "DMS_PARTS_AT_ONCE": "DMS_SHARES_AT_ONCE",
+        "DMS_PART_ASK_TIMEOUT_S": "DMS_SHARE_ASK_TIMEOUT_S",
+        "DMS_PART_LEASE_S": "DMS_SHARE_LEASE_S",
+        "DMS_PART_COMMIT_TRIES_MAX": "DMS_SHARE_COMMIT_TRIES_MAX",
+        "DMS_PART_BACKOFF_S": "DMS_SHARE_BACKOFF_S",
+        "DMS_PART_BACKOFF_MAX_S": "DMS_SHARE_BACKOFF_MAX_S",
+        "DMS_PART_POLL_S": "DMS_SHARE_POLL_S",
+        "DMS_PART_STOP_UNREACHABLE_S": "DMS_SHARE_STOP_UNREACHABLE_S",
+        "DMS_PART_STOP_MAX_S": "DMS_SHARE_STOP_MAX_S",
+        "DMS_PART_LOST_S": "DMS_SHARE_LOST_S",
+        "DMS_PART_REFUSED_S": "DMS_SHARE_REFUSED_S",
     }
 )
 # `DMS_DEADLINES=original` sets these as the original has them; a variable of its own still overrides each.
@@ -155,21 +166,21 @@ class Numbers(BidNumbers):
     results_late_s: float = 7 * 86_400.0
     results_kept_max_bytes: int = 128 * (1 << 30)  # of all ended deployments on a node
 
-    # Work on other sites. The orchestrator calls its part a share, and the provider calls it a job.
-    share_ask_timeout_s: float = 10.0
-    share_lease_s: float = 20.0
-    shares_at_once: int = 64
+    # Work on other sites. The orchestrator calls it a part, and the provider a job.
+    part_ask_timeout_s: float = 10.0
+    part_lease_s: float = 20.0
+    parts_at_once: int = 64
     reports_at_once: int = 32
     sites_sweep_s: float = 2.0
-    share_commit_tries_max: int = 4
-    share_backoff_s: float = 0.25
-    share_backoff_max_s: float = 60.0
-    share_poll_s: float = 15.0  # the orchestrator asks a provider that has not reported for so long
-    share_stop_unreachable_s: float = 20.0  # a shutdown waits so long for an unreachable site
-    share_stop_max_s: float = 300.0  # and so long for a site that answers but does not finish
-    # A share that was silent for so long runs nowhere any more. So this must exceed the lease and the time to stop the
+    part_commit_tries_max: int = 4
+    part_backoff_s: float = 0.25
+    part_backoff_max_s: float = 60.0
+    part_poll_s: float = 15.0  # the orchestrator asks a provider that has not reported for so long
+    part_stop_unreachable_s: float = 20.0  # a shutdown waits so long for an unreachable site
+    part_stop_max_s: float = 300.0  # and so long for a site that answers but does not finish
+    # A part that was silent for so long runs nowhere any more. So this must exceed the lease and the time to stop the
     # job afterwards (job_lease_s + lapse_stop_grace_s + 5).
-    share_lost_s: float = 28.0
+    part_lost_s: float = 28.0
     replace_pause_s: float = 10.0  # between two bidding rounds for lost ensemble nodes
     job_report_s: float = 5.0  # a provider reports a running job at least this often
     job_backoff_max_s: float = 3_600.0

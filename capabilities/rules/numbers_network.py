@@ -192,7 +192,7 @@ class BidNumbers(NetworkNumbers):
     rounds_unpaused: int = 3  # bidding rounds of a deployment without a pause, after refused commits
     rounds_ended_there_max: int = 3  # then a deployment whose jobs providers ended early fails
     round_pause_s: float = 5.0
-    share_refused_s: float = 30.0  # a site that refuses a commit for its own bid is not asked for so long
+    part_refused_s: float = 30.0  # a site that refuses a commit for its own bid is not asked for so long
     bid_unicast_max: int = 64  # if there are more sites, they are asked in waves by gossip
     bids_wanted: int = 5  # for each ensemble node, when sites are asked in waves
     bid_gossip_wait_s: float = 2.0  # after the last wave by gossip: sites that cannot bid do not answer

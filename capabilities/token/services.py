@@ -23,12 +23,12 @@ from capabilities.token.rules.tokens import Token as Signed
 from capabilities.token.rules.tokens import allow_delegation
 
 WARN_BEFORE: Final = timedelta(days=14)
-WARN_SHARE: Final = 4  # of a short grant, only the last quarter
+WARN_DIVISOR: Final = 4  # of a short grant, only the last quarter
 
 
 def ends_soon(created_at: datetime, expires_at: datetime, now: datetime) -> bool:
     """Say whether a valid grant ends within 14 days, and is in the last quarter of its lifetime."""
-    return now < expires_at <= now + min(WARN_BEFORE, (expires_at - created_at) / WARN_SHARE)
+    return now < expires_at <= now + min(WARN_BEFORE, (expires_at - created_at) / WARN_DIVISOR)
 
 
 def reissue(row: Token, key: Signer) -> Signed:

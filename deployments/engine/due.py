@@ -45,7 +45,7 @@ def with_silent_sites(now: datetime) -> list[str]:
 
 def on_lost_nodes(now: datetime) -> list[str]:
     """Return the deployments with instances on nodes that have been lost for longer than their lease."""
-    nodes = list(Node.objects.filter(lost_at__lt=now - timedelta(seconds=NUMBERS.share_lost_s)))
+    nodes = list(Node.objects.filter(lost_at__lt=now - timedelta(seconds=NUMBERS.part_lost_s)))
     rows = Allocation.objects.filter(node__in=nodes).exclude(status__in=states.ALLOCATION_TERMINAL)
     return _keys(Deployment.objects.filter(pk__in=rows.values("deployment"))) if nodes else []
 

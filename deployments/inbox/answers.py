@@ -20,6 +20,7 @@ from deployments.logs.cursor import Cursor, pack
 from deployments.models import Allocation, AllocationSample
 from deployments.outside import OUTSIDE
 from deployments.remote import allocation_messages as messages
+from deployments.rules.states import HealthState
 
 # Each request that waits occupies one of the mailbox's few workers, so their number is limited.
 WAITS = SharedSupply("requests that wait for log lines", "stream_waits_at_once", "busy", "ask again")

@@ -1,1 +1,1 @@
-"""Deployments across sites: shares, the orchestrator's records, and jobs, the provider's."""
+"""Deployments across sites: parts, the orchestrator's records, and jobs, the provider's."""

@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import Any, ClassVar
 
 from django.db.models import QuerySet
+from drf_spectacular.utils import extend_schema_serializer
 from rest_framework import serializers, viewsets
 
 from capabilities.caller import identity_of
@@ -15,7 +16,8 @@ from deployments.selectors import visible_to
 from node.peers.selectors.names import SiteNames
 
 
-class ShareSerializer(serializers.ModelSerializer[Part]):
+@extend_schema_serializer(component_name="Share")
+class PartSerializer(serializers.ModelSerializer[Part]):
     """The part of a deployment of this site that another site runs."""
 
     site_name = serializers.SerializerMethodField()
@@ -64,11 +66,11 @@ class JobSerializer(serializers.ModelSerializer[Job]):
         exclude = ("digest",)
 
 
-class ShareViewSet(viewsets.ReadOnlyModelViewSet[Part]):
+class PartViewSet(viewsets.ReadOnlyModelViewSet[Part]):
     """The parts of deployments that other sites run, how far each is, and when its site last reported."""
 
     capability: ClassVar = "/dms/node/deployment/info"
-    serializer_class = ShareSerializer
+    serializer_class = PartSerializer
     queryset = Part.objects.none()
     filterset_fields: ClassVar = {"deployment": ["exact"], "site": ["exact"], "state": ["exact"]}
     ordering_fields: ClassVar = ["created_at", "heard_at"]

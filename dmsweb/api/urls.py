@@ -12,7 +12,7 @@ from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSe
 from deployments.entry.api.volumes import VolumeViewSet
 from deployments.exec.api import ExecSessionViewSet
 from deployments.image.api import ImageViewSet
-from deployments.remote.api import JobViewSet, ShareViewSet
+from deployments.remote.api import JobViewSet, PartViewSet
 from deployments.secret.api import SecretViewSet
 from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
@@ -49,7 +49,7 @@ router.register("allocations", AllocationViewSet)
 router.register("events", EventViewSet)
 router.register("bid-requests", BidRequestViewSet)
 router.register("bids", BidViewSet)
-router.register("shares", ShareViewSet)
+router.register("shares", PartViewSet)
 router.register("jobs", JobViewSet)
 router.register("tombstones", TombstoneViewSet)
 router.register("exec-sessions", ExecSessionViewSet)

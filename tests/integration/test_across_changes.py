@@ -73,7 +73,7 @@ def becomes(site: BedSite, key: str, **wanted: str) -> None:
 def stays(bed: Bed, *keys: str) -> None:
     """Watch deployments of the first site for longer than a part takes to count as lost: nothing may change."""
     before = {key: containers(bed, key) for key in keys}
-    until = time.monotonic() + NUMBERS.share_lost_s + 3 * NUMBERS.sites_sweep_s
+    until = time.monotonic() + NUMBERS.part_lost_s + 3 * NUMBERS.sites_sweep_s
 
     def watched() -> bool:
         for key in keys:

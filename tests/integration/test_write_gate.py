@@ -267,11 +267,11 @@ def taken(path: Path) -> bool:
         return False
 
 
-@pytest.mark.parametrize(("share_s", "expected"), [(60.0, ["ours", "ours", "theirs"]), (0.0, ["theirs"])])
+@pytest.mark.parametrize(("turn_s", "expected"), [(60.0, ["ours", "ours", "theirs"]), (0.0, ["theirs"])])
 def test_processes_share_by_time_and_not_by_number_of_writes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, share_s: float, expected: list[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, turn_s: float, expected: list[str]
 ) -> None:
-    monkeypatch.setattr("dmsweb.database.sqlite.gate.SHARE_S", share_s)
+    monkeypatch.setattr("dmsweb.database.sqlite.gate.TURN_S", turn_s)
     # Two gates of one file are to each other as two processes are.
     ours, theirs, order = Gate(str(tmp_path / "x")), Gate(str(tmp_path / "x")), list[str]()
     ours.acquire(1.0)

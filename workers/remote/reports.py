@@ -77,7 +77,7 @@ def report_send(deployment_id: str) -> bool:
         # A report that only renews the lease is no part of the deployment's trace.
         with nullcontext() if report.digest == report.job.digest else following("report", deployment_id):
             answer = ask(
-                to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
+                to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
             )
     except Refusal as refusal:
         return sending.ended(refusal)
@@ -87,7 +87,7 @@ def report_send(deployment_id: str) -> bool:
 def reports_send(deployment_ids: Iterable[str], *, timeout_s: float) -> None:
     """Send the due reports on these jobs at once, and wait for `timeout_s` at most."""
     # The messages expire as late as those of a task, or they would fail where clocks differ by a few seconds.
-    ahead_ns = int(max(0.0, NUMBERS.share_ask_timeout_s - timeout_s) * NS)
+    ahead_ns = int(max(0.0, NUMBERS.part_ask_timeout_s - timeout_s) * NS)
     asked: dict[Ask, Sending] = {}
     for sending in filter(None, map(_due, deployment_ids)):
         try:

@@ -23,7 +23,7 @@ def deleted_there(peer: Peer, volume: Volume) -> None:
     """Have a site delete a volume, and then delete its row. Raise Refusal if the site has not done it."""
     asked = messages.StoredName(peer=volume.node.peer_id, name=volume.stored_as)
     try:
-        ask(of_peer(peer), messages.DELETE, asked.wire(), timeout_s=NUMBERS.share_ask_timeout_s, rounds=1)
+        ask(of_peer(peer), messages.DELETE, asked.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1)
     except Refusal as refusal:
         if refusal.code != "not_found":
             raise
@@ -41,7 +41,7 @@ def compare_with(peer: Peer) -> None:
     listed: list[messages.StoredVolume] = []
     for _ in range(PARTS_MAX):
         answer = ask(
-            of_peer(peer), messages.LIST, {"After": after}, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
+            of_peer(peer), messages.LIST, {"After": after}, timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
         )
         try:
             part = messages.StoredList.model_validate(answer.payload)

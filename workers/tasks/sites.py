@@ -39,7 +39,7 @@ from workers.runtime.pool import ASKS, Lane, holder_in, send_once
 logger = logging.getLogger(__name__)
 BID = "/dms/deployment/bid"
 # Each of these has its own lane in the pool, so that a site that does not answer delays only its own deployments.
-PARTS = Lane("parts", NUMBERS.shares_at_once)
+PARTS = Lane("parts", NUMBERS.parts_at_once)
 ROUNDS = Lane("rounds", NUMBERS.rounds_at_once)
 REPORTS = Lane("reports", NUMBERS.reports_at_once, urgent=True)
 
@@ -118,7 +118,7 @@ def _send(part: Part) -> bool | None:
                     deleted_there(peer, volume)
         # Try only once, because the row says when to try again.
         answer = ask(
-            of_peer(peer), message.behavior, message.payload, timeout_s=NUMBERS.share_ask_timeout_s, rounds=1
+            of_peer(peer), message.behavior, message.payload, timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
         )
         conversation.part_answered(part, message, answer.payload, timezone.now())
     except Unreachable as fault:

@@ -131,17 +131,15 @@ class Conversation:
         elif answer == NOT_FOUND and same:
             if asked.wishes is not None:
                 self._gone(self._instances())
-            self._later(NUMBERS.share_poll_s)
+            self._later(NUMBERS.part_poll_s)
         elif answer in (NOT_KEPT, EXPIRED) and same:
             self._not_kept(held, answer)
         else:
             tries = self.part.tries
-            if answer is None and held and tries + 1 >= NUMBERS.share_commit_tries_max:
+            if answer is None and held and tries + 1 >= NUMBERS.part_commit_tries_max:
                 self._not_kept(held, "not reached")
             self.store(tries=tries + 1)
-            self._later(
-                same * min(NUMBERS.share_backoff_s * 2 ** min(tries, 20), NUMBERS.share_backoff_max_s)
-            )
+            self._later(same * min(NUMBERS.part_backoff_s * 2 ** min(tries, 20), NUMBERS.part_backoff_max_s))
         self._alarm.set(self._next_at)
 
     def _not_kept(self, held: set[str], why: str) -> None:

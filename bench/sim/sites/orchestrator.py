@@ -122,7 +122,7 @@ class Orchestrated(Deployment):
         return facts.Won({name: node.seen_by(self.site) for name, node in self._winners.items()})
 
     def _refusers(self) -> set[str]:
-        lately = self.world.loop.now - NUMBERS.share_refused_s
+        lately = self.world.loop.now - NUMBERS.part_refused_s
         return {
             name
             for name, part in self.rows.parts.items()

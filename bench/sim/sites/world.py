@@ -139,7 +139,7 @@ class World:
         done: Callable[[Answer | None], None],
     ) -> None:
         """Send a request, which the receiver `handle`s. The sender gets the answer or None, unless it restarts."""
-        loop, starts, expires = self.loop, sender.starts, self.loop.now + NUMBERS.share_ask_timeout_s
+        loop, starts, expires = self.loop, sender.starts, self.loop.now + NUMBERS.part_ask_timeout_s
 
         def finish(answer: Answer | None) -> None:
             if sender.up and sender.starts == starts:
@@ -164,7 +164,7 @@ class World:
         if luck < self.weather.lost:
             return math.inf
         if luck < self.weather.lost + self.weather.late:
-            return self.chance.uniform(0, NUMBERS.share_ask_timeout_s)
+            return self.chance.uniform(0, NUMBERS.part_ask_timeout_s)
         return WORLD.draw(self.chance)
 
 

@@ -195,7 +195,7 @@ def refused_lately(deployment: Deployment) -> bool:
 
 
 def _lately(part: Part) -> bool:
-    since = timezone.now() - timedelta(seconds=NUMBERS.share_refused_s)
+    since = timezone.now() - timedelta(seconds=NUMBERS.part_refused_s)
     return part.refused_at is not None and part.refused_at > since
 
 

@@ -129,6 +129,6 @@ def unconfirmed(facts: Facts, now: datetime) -> Iterator[Action]:
             continue
         why = f"{part.name} could not be reached ({part.trouble}): it will be told to stop as soon as it answers"
         if not part.tries:
-            limit = span(NUMBERS.share_stop_max_s)
+            limit = span(NUMBERS.part_stop_max_s)
             why = f"{part.name} has not stopped its part within {limit}: it is asked again"
         yield WriteOff(why, there, Cause.UNCONFIRMED)

@@ -56,7 +56,7 @@ def on_lost_machines(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def _long_lost(machine: Machine, now: datetime) -> bool:
     """Say whether a node of this site has been lost for longer than its lease."""
-    return machine.lost_at is not None and now - machine.lost_at > timedelta(seconds=NUMBERS.share_lost_s)
+    return machine.lost_at is not None and now - machine.lost_at > timedelta(seconds=NUMBERS.part_lost_s)
 
 
 def _fenced(facts: Facts, instance: Instance) -> bool:

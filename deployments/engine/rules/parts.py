@@ -35,5 +35,5 @@ def awaited(part: Part, now: datetime) -> bool:
     """Say whether the end of a part is still awaited: for a limited time, and for less if its site does not answer."""
     if part.state is not PartState.REVERTING or part.stop_asked_at is None:
         return False
-    most_s = NUMBERS.share_stop_unreachable_s if part.tries else NUMBERS.share_stop_max_s
-    return now <= part.stop_asked_at + timedelta(seconds=min(most_s, NUMBERS.share_stop_max_s))
+    most_s = NUMBERS.part_stop_unreachable_s if part.tries else NUMBERS.part_stop_max_s
+    return now <= part.stop_asked_at + timedelta(seconds=min(most_s, NUMBERS.part_stop_max_s))

@@ -4,7 +4,7 @@ Containers outlive their worker, and the site cannot know whether the machine st
 do not count as failed. When the worker returns, it adopts them or notes how they ended.
 
 The worker may also be alive but cut off from the database. After `job_lease_s` without contact, it ends the
-allocations that would be redeployed (`workers.runtime.fencing`). The site redeploys them `share_lost_s` after it has
+allocations that would be redeployed (`workers.runtime.fencing`). The site redeploys them `part_lost_s` after it has
 noticed the loss, which is always later. No clocks are compared: the worker counts from before its last report, and
 the site from the moment at which that report was too old.
 

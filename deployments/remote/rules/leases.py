@@ -13,8 +13,8 @@ from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 
-SILENT = timedelta(seconds=NUMBERS.share_lost_s)
-LATE = 2 * SILENT + timedelta(seconds=NUMBERS.share_ask_timeout_s)
+SILENT = timedelta(seconds=NUMBERS.part_lost_s)
+LATE = 2 * SILENT + timedelta(seconds=NUMBERS.part_ask_timeout_s)
 
 
 def patience(*, starts: bool) -> timedelta:
@@ -65,4 +65,4 @@ class Lease:
     def asked_next(self, now: datetime) -> datetime:
         """Return when to ask the site for its job's state if it does not report: often enough to renew the lease."""
         starts = any(not one.redeploys for one in self.leased)
-        return now + timedelta(seconds=NUMBERS.job_lease_s / 3 if starts else NUMBERS.share_poll_s)
+        return now + timedelta(seconds=NUMBERS.job_lease_s / 3 if starts else NUMBERS.part_poll_s)

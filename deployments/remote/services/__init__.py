@@ -1,1 +1,1 @@
-"""Use cases that write shares and jobs, and the messages between their sites."""
+"""Use cases that write parts and jobs, and the messages between their sites."""

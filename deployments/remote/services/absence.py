@@ -57,7 +57,7 @@ def _extended(part: Part) -> tuple[Part, bool]:
         if peer is None:
             return part, False
         path = f"{ensemble_path(part.deployment_id)}/state"
-        ask(of_peer(peer), path, question, timeout_s=NUMBERS.share_ask_timeout_s)
+        ask(of_peer(peer), path, question, timeout_s=NUMBERS.part_ask_timeout_s)
     except Refusal:
         return part, False
     finally:

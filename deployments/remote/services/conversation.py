@@ -52,7 +52,7 @@ ENDING: Final = (PartState.REVERTING, PartState.ENDED)
 
 def part_claim(pk: int, now: datetime) -> Part | None:
     """Claim a part for sending messages to its site; return None if another worker has it."""
-    token = take(Part.objects.filter(pk=pk), now=now, lease_s=NUMBERS.share_lease_s)
+    token = take(Part.objects.filter(pk=pk), now=now, lease_s=NUMBERS.part_lease_s)
     if not token:
         return None
     part = Part.objects.select_related("deployment__orchestrator", "deployment__owner").get(pk=pk)
@@ -71,7 +71,7 @@ def _locked(part: Part) -> Iterator[Part]:
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=part.deployment_id)
         if part.claim:
-            part.renew(NUMBERS.share_lease_s)
+            part.renew(NUMBERS.part_lease_s)
         yield deployment.parts.get(pk=part.pk)
 
 
@@ -157,7 +157,7 @@ def _ended(part: Part, now: datetime) -> None:
 
 def part_refused(claimed: Part, message: Due, refusal: Refusal, now: datetime) -> None:
     """Store that the site refused a message. If it does not know the job that it should end, the job has ended."""
-    if refusal.code in PASSING and claimed.tries < NUMBERS.share_commit_tries_max * 5:
+    if refusal.code in PASSING and claimed.tries < NUMBERS.part_commit_tries_max * 5:
         part_unreached(claimed, message, refusal.detail, now, passing=True)
         return
     with _locked(claimed) as part:
@@ -171,7 +171,7 @@ def part_refused(claimed: Part, message: Due, refusal: Refusal, now: datetime) -
             _instance_answered(part, message.instance, accepted=False, why=refusal.detail)
         else:
             _note_refusal(part, message, refusal, now)
-            pause_s = NUMBERS.share_backoff_max_s if part.state in ENDING else NUMBERS.share_poll_s
+            pause_s = NUMBERS.part_backoff_max_s if part.state in ENDING else NUMBERS.part_poll_s
             _later(part, refusal.detail, now, pause_s)
     if refusal.code == MISSING:
         wake(COMPARE, claimed.site, queue=NETWORK)
@@ -197,7 +197,7 @@ def _note_refusal(part: Part, message: Due, refusal: Refusal, now: datetime) -> 
     elif refusal.status < 500 and not part.tries:
         # An earlier generation, or a try without an answer, may have started an instance.
         unbegun = instances_of(part).filter(generation=part.generation, execution_id="")
-        allocations_write_off(unbegun.filter(desired__in=states.WANTED), REFUSED, detail, now)
+        allocations_write_off(unbegun.filter(desired__in=states.WANTED), Cause.REFUSED, detail, now)
     unreconciled(part.deployment)
 
 
@@ -214,9 +214,9 @@ def _not_kept(part: Part, message: Due, problem: dict[str, object], now: datetim
 def part_unreached(claimed: Part, message: Due, why: str, now: datetime, *, passing: bool = False) -> None:
     """Store that the site could not be reached: give a commit up after a few tries, and send other messages again."""
     with _locked(claimed) as part:
-        if message.commits and not passing and part.tries + 1 >= NUMBERS.share_commit_tries_max:
+        if message.commits and not passing and part.tries + 1 >= NUMBERS.part_commit_tries_max:
             _not_kept(part, message, {"detail": f"not reached: {why}"[:1000]}, now)
-        pause_s = min(NUMBERS.share_backoff_s * 2 ** min(part.tries, 20), NUMBERS.share_backoff_max_s)
+        pause_s = min(NUMBERS.part_backoff_s * 2 ** min(part.tries, 20), NUMBERS.part_backoff_max_s)
         if part.state == PartState.REVERTING and part.tries < 8:
             pause_s = min(pause_s, 2.0)
         _later(part, why, now, pause_s if part.generation == claimed.generation else 0)

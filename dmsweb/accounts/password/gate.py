@@ -20,7 +20,7 @@ from dmsweb.api.limits import Application, Receive, Scope, Send, body_of, in_tim
 from node.actors.rules.limits import address_key
 
 MINUTE_S = 60.0
-# The part of the places that an address cannot take once it has used up its own share.
+# The part of the places that an address cannot take once it has used up its own places.
 KEPT = 0.75
 REDIRECTS = range(300, 400)
 

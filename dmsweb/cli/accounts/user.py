@@ -234,7 +234,7 @@ LIMITS = (
 @click.option("--cores", default=None, help="Number of cores.")
 @click.option("--memory", default=None, help="Memory: 4GiB; a bare number is GiB.")
 @click.option("--disk", default=None, help="Disk: 10GiB; a bare number is GiB.")
-@click.option("--gpus", default=None, help="Number of GPUs; a share of one counts as one.")
+@click.option("--gpus", default=None, help="Number of GPUs; a portion of one counts as one.")
 @click.option("--running-time", default=None, help="Seconds for which one deployment may run.")
 def quota(session: Session, name: str, **limits: str | None) -> None:
     """Invoke /dms/node/quota/set, get or list. This verb needs a running site."""

@@ -70,18 +70,18 @@ def _public_line(key: str, one: dict[str, Any]) -> str:
     return f"public: {one['words']}; {DMS} publish {key[:8]} {one['allocation']} {one['port']} --to login ends that"
 
 
-def shares_table(out: Output, shares: list[dict[str, Any]]) -> None:
+def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
     """Print which ensemble nodes each other site runs, and the state of each job. Print nothing without any."""
     rows = [
         [
-            share["site_name"],
-            ", ".join(share["nodes"]),
-            str(share["epoch"]),
-            share["state"],
-            moment(share["heard_at"]),
-            share["trouble"] or str(share["problem"].get("detail", "")),
+            part["site_name"],
+            ", ".join(part["nodes"]),
+            str(part["epoch"]),
+            part["state"],
+            moment(part["heard_at"]),
+            part["trouble"] or str(part["problem"].get("detail", "")),
         ]
-        for share in shares
+        for part in parts
     ]
     if rows:
         out.table(table(["site", "runs", "round", "state", "last heard from", ""], rows))
@@ -136,7 +136,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             if size := item.get("kept_bytes"):
                 frees = f"{DMS} delete {document['id'][:8]} frees them once the deployment has ended"
                 out.line(f"{item['name']}: its container keeps {show_bytes(size)} of files; {frees}")
-        shares_table(out, document["shares"])
+        parts_table(out, document["shares"])
         out.table(
             table(["when", "event"], [[moment(item["at"]), item["text"]] for item in document["events"]])
         )
@@ -152,8 +152,8 @@ def everything(session: Session, deployment: str, *, replaced: bool = False) -> 
     for item in allocations:
         item["name"] = f"{item['ensemble_node']}.{item['name']}"
     events = session.pages(f"/deployments/{document['id']}/events/")
-    shares = session.pages("/shares/", deployment=document["id"])
-    return document | {"allocations": allocations, "events": events, "shares": shares}
+    parts = session.pages("/shares/", deployment=document["id"])
+    return document | {"allocations": allocations, "events": events, "shares": parts}
 
 
 def _health(item: dict[str, Any]) -> str:

@@ -6,7 +6,7 @@ of their requests, and then among the processes, with two lock files. A process 
 `.gate`. So the waiting process is next, and the one that has just finished cannot get in before it.
 
 Processes share the time and not the number of writes. A process with short writes may do several of them in its turn
-(`SHARE_S`), so that requests of people do not wait for a long step of the worker each time.
+(`TURN_S`), so that requests of people do not wait for a long step of the worker each time.
 
 Both locks end with the process that holds them, so a killed writer blocks nobody.
 """
@@ -25,7 +25,7 @@ from typing import Final
 PAUSE_FIRST_S: Final = 0.0001
 PAUSE_LAST_S: Final = 0.001
 # For so long after a process got the gate, its next thread may write without a new turn. No write is interrupted.
-SHARE_S: Final = 0.03
+TURN_S: Final = 0.03
 
 
 class GateTimeout(Exception):
@@ -97,7 +97,7 @@ class Gate:
         self._inside = (
             False  # whether this process holds the gate; only the thread that holds the lock may read it
         )
-        self._share_until = 0.0
+        self._turn_until = 0.0
 
     def acquire(self, timeout_s: float) -> None:
         """Take the gate. Raises `GateTimeout` if that takes longer than `timeout_s`."""
@@ -121,7 +121,7 @@ class Gate:
                 )
             finally:
                 fcntl.flock(self._turn_fd, fcntl.LOCK_UN)
-            self._inside, self._share_until = True, time.monotonic() + SHARE_S
+            self._inside, self._turn_until = True, time.monotonic() + TURN_S
         except BaseException:
             self._threads.release()
             raise
@@ -131,7 +131,7 @@ class Gate:
         self._threads.release()
 
     def _left(self, waited_for: bool) -> None:
-        if self._inside and (not waited_for or time.monotonic() >= self._share_until):
+        if self._inside and (not waited_for or time.monotonic() >= self._turn_until):
             self._inside = False
             fcntl.flock(self._gate_fd, fcntl.LOCK_UN)
 

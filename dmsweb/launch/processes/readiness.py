@@ -84,7 +84,7 @@ def _own(link: socket.socket) -> ssl.SSLSocket:
 
 WINDOW_S = 2.0
 EVERY_S = 0.1
-SHARE = 0.5
+BUSY_FRACTION = 0.5
 BUSY = frozenset("RD")
 
 
@@ -107,7 +107,7 @@ class Working:
             self._began = now
         if now - self._began < WINDOW_S:
             return False
-        found = self._busy >= self._looks * SHARE
+        found = self._busy >= self._looks * BUSY_FRACTION
         self._began, self._looks, self._busy = now, 0, 0
         return found
 

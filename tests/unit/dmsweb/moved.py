@@ -68,7 +68,7 @@ def move(people: People) -> Moved:
     )
     deployment = world.submit(people.node, people.identity("bob"), tree)
     old = _run(deployment, 1)
-    long_ago = timezone.now() - timedelta(seconds=NUMBERS.share_lost_s + NUMBERS.node_lost_after_s)
+    long_ago = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s)
     Node.objects.filter(pk=old.node_id).update(last_seen_at=long_ago)
     note_lost_nodes(timezone.now())
     Node.objects.filter(pk=old.node_id).update(lost_at=long_ago)

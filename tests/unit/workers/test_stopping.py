@@ -80,7 +80,7 @@ def site_at(address: str) -> Peer:
 
 @pytest.mark.django_db(databases=["default", "nonces"])
 def test_a_part_of_a_silent_site_is_due_again_without_a_try(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, share_ask_timeout_s=2 * WAIT_S))
+    monkeypatch.setattr(sites, "NUMBERS", replace(NUMBERS, part_ask_timeout_s=2 * WAIT_S))
     deployment = world.submit(
         world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
     )

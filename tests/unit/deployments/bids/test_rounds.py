@@ -113,7 +113,7 @@ def test_who_lost_a_race_for_the_last_core_asks_that_site_again_after_a_while(
     request = BidRequest.objects.latest("pk")
     assert (request.asked, again(deployment).queued_at is None) == ([], False)
     there.refuses.clear()
-    ago = timezone.now() - timedelta(seconds=NUMBERS.share_refused_s)
+    ago = timezone.now() - timedelta(seconds=NUMBERS.part_refused_s)
     BidRequest.objects.update(created_at=ago)
     Part.objects.update(refused_at=ago)
     deployment_advance(deployment.pk)

@@ -245,7 +245,7 @@ def test_nothing_is_placed_anew_while_a_site_may_still_run_it(here: House, there
     deployment_advance(deployment.pk)
     steps(deployment)
     Part.objects.update(
-        stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s) - MOMENT
+        stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s) - MOMENT
     )
     silent_for(SILENT - MOMENT)
     deployment_advance(deployment.pk)

@@ -23,7 +23,7 @@ from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db
 LATE = timedelta(seconds=NUMBERS.node_lost_after_s + 1)
-GONE = timedelta(seconds=NUMBERS.share_lost_s + 1)
+GONE = timedelta(seconds=NUMBERS.part_lost_s + 1)
 
 
 @pytest.fixture

@@ -268,8 +268,8 @@ def test_who_dies_between_commit_and_start_is_lost_once_nothing_of_it_can_run(
         steps(deployment)
         return Part.objects.get(pk=part.pk).state
 
-    assert (silent(NUMBERS.share_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
-    late_s = 2 * NUMBERS.share_lost_s + NUMBERS.share_ask_timeout_s + 1
+    assert (silent(NUMBERS.part_lost_s + 1), there.told) == (Part.State.ALLOCATING, [])
+    late_s = 2 * NUMBERS.part_lost_s + NUMBERS.part_ask_timeout_s + 1
     there.status = "Failed"
     assert (silent(late_s), there.told) == (Part.State.ENDED, ["revert"])
     assert not placed(deployment)

@@ -416,7 +416,7 @@ def test_who_ends_a_job_because_its_lease_is_over_says_so(
 def test_what_counts_as_lost_has_ended_where_it_ran() -> None:
     # A sweep finds the lease's end, and what is stopped takes its grace and a little.
     ends_s = NUMBERS.job_lease_s + NUMBERS.sites_sweep_s + NUMBERS.lapse_stop_grace_s
-    assert NUMBERS.share_lost_s >= ends_s + 3
+    assert NUMBERS.part_lost_s >= ends_s + 3
     assert NUMBERS.lapse_stop_grace_s < NUMBERS.allocation_stop_grace_s
 
 

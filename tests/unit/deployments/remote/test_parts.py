@@ -191,8 +191,8 @@ def test_who_refuses_a_commit_is_not_asked_again(here: House, there: Provider) -
 def test_a_commit_that_reaches_nobody_is_given_up_and_taken_back_later(here: House, there: Provider) -> None:
     deployment = submitted(here)
     bids_in(deployment)
-    there.other.failures = [Unreachable("connect", "nobody listens")] * (NUMBERS.share_commit_tries_max * 3)
-    for _ in range(NUMBERS.share_commit_tries_max):
+    there.other.failures = [Unreachable("connect", "nobody listens")] * (NUMBERS.part_commit_tries_max * 3)
+    for _ in range(NUMBERS.part_commit_tries_max):
         asks(deployment)
     part = Part.objects.get()
     assert (part.state, "not reached" in part.problem["detail"]) == (Part.State.REVERTING, True)
@@ -299,7 +299,7 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_does_not_end(
         there.odd["revert"] = odd
     steps(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
-    limit_s = NUMBERS.share_stop_unreachable_s if odd else NUMBERS.share_stop_max_s
+    limit_s = NUMBERS.part_stop_unreachable_s if odd else NUMBERS.part_stop_max_s
     Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=limit_s + 1))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.COMPLETED
@@ -329,9 +329,7 @@ def test_a_shutdown_does_not_wait_for_ever_for_a_site_that_is_away(here: House, 
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     steps(deployment)
     assert again(deployment).status == states.SHUTTING_DOWN
-    Part.objects.update(
-        stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s + 1)
-    )
+    Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s + 1))
     deployment_advance(deployment.pk)
     assert again(deployment).status == states.COMPLETED
     assert "told to stop as soon as it answers" in Allocation.objects.get().detail
@@ -370,9 +368,7 @@ def test_nobody_says_stopped_of_what_a_site_may_still_run(here: House, there: Pr
     deployment_advance(deployment.pk)
     there.other.failures = [Unreachable("connect", "nobody listens")] * 99
     steps(deployment)
-    Part.objects.update(
-        stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.share_stop_unreachable_s + 1)
-    )
+    Part.objects.update(stop_asked_at=timezone.now() - timedelta(seconds=NUMBERS.part_stop_unreachable_s + 1))
     deployment_advance(deployment.pk)
     found = again(deployment)
     assert (found.status, found.outcome, unreached(found)) == (states.COMPLETED, "unconfirmed", ["there"])

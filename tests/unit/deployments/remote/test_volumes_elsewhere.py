@@ -142,7 +142,7 @@ def test_a_silent_provider_holds_what_has_its_volume_there(here: House, there: P
 def test_redeploy_leaves_a_lost_provider_and_says_so(here: House, there: Provider, stored: str) -> None:
     deployment = running(here, there, **mounting(), spec={"failure_recovery": "redeploy"})
     take_work(here)
-    silent_for(timedelta(seconds=NUMBERS.share_lost_s + 1))
+    silent_for(timedelta(seconds=NUMBERS.part_lost_s + 1))
     assert deployment.allocations.get().node == here.node
     assert deployment.events.filter(text__startswith="the volume data stays behind on").count() == 1
 

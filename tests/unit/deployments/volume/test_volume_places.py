@@ -81,7 +81,7 @@ def test_without_room_there_it_says_where_the_volume_is(three: tuple[Node, Node,
 
 
 def lose(node: Node) -> None:
-    late = timezone.now() - timedelta(seconds=NUMBERS.share_lost_s + NUMBERS.node_lost_after_s + 1)
+    late = timezone.now() - timedelta(seconds=NUMBERS.part_lost_s + NUMBERS.node_lost_after_s + 1)
     Node.objects.filter(pk=node.pk).update(last_seen_at=late, lost_at=late)
 
 
