@@ -21,11 +21,11 @@ Rule = Callable[[Facts, datetime], Iterable[Action]]
 # Without new input, a plan is empty long before so many steps.
 STEPS_MAX: Final = 32
 
-WHILE_RUNNING: Final[tuple[Rule, ...]] = (
+# The rules while the deployment is to run, at the site that it was submitted to.
+AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     # Which things are known to be over?
     losing.silent_sites,  # A site is lost once its leases must have run out.
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
-    ending.give_back,  # A provider ends what it may no longer run, so that the orchestrator places it again.
     ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
     # Which instances have to go? Whatever the cause, they are retired.
     retiring.refused_round,  # A site did not keep its bid.
@@ -33,7 +33,7 @@ WHILE_RUNNING: Final[tuple[Rule, ...]] = (
     retiring.evicted,  # Guest hours are over.
     retiring.displaced,  # It was lost or given back, and may move.
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
-    retiring.superseded,  # Its successor is prepared, or the version has no such allocation.
+    retiring.superseded,  # A new version changes or drops it, and its successor is prepared.
     retiring.left_behind,  # An ensemble node moves as a whole.
     # Which instances are missing? This is the only way to a place. A node that is drained or lost does not bid.
     starting.resume,
@@ -43,6 +43,15 @@ WHILE_RUNNING: Final[tuple[Rule, ...]] = (
     starting.start,
     parts.lift_leases,
 )
+# A provider places nothing, and gets the wishes for its instances from the orchestrator.
+AT_PROVIDER: Final[tuple[Rule, ...]] = (
+    losing.on_lost_machines,
+    ending.give_back,  # It ends what it may no longer run, so that the orchestrator places it again.
+    ending.fail,
+    starting.resume,
+    starting.start,
+)
+# The rules at both, once the deployment is to stop.
 WHILE_STOPPING: Final[tuple[Rule, ...]] = (
     ending.stop,  # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
     ending.unconfirmed,  # It does not wait for a node that is lost, or for long for a site.
@@ -62,9 +71,11 @@ def reconcile(facts: Facts, now: datetime) -> Plan:
             actions.append(action)
             draft = after(draft, action, now)
 
-    for wish, rules in ((Desired.RUN, WHILE_RUNNING), (Desired.STOP, WHILE_STOPPING)):
-        for rule in rules:
-            if draft.desired is wish:  # a failure changes it
-                follow(rule)
-    follow(parts.release)
+    for rule in AT_ORCHESTRATOR if facts.job is None else AT_PROVIDER:
+        if draft.desired is Desired.RUN:  # a failure changes it
+            follow(rule)
+    if draft.desired is Desired.STOP:
+        for rule in WHILE_STOPPING:
+            follow(rule)
+    follow(parts.release)  # A site of which nothing is wanted is told so.
     return Plan(facts, tuple(actions), *with_status(draft, now))

@@ -159,7 +159,7 @@ class Job(Deployment):
     def _again(self, one: Instance) -> None:
         if one.live:
             if one.begun and self.rows.desired is Desired.RUN:
-                self.change(one.key, desired_attempt=one.attempt + 1)
+                self.change(one.key, desired=Desired.RUN, desired_attempt=one.attempt + 1)
             return
         let_go = self.terms.whole and self.rows.ended
         if not let_go:

@@ -20,8 +20,8 @@ from node.pages.rules.formats import span
 
 def give_back(facts: Facts, now: datetime) -> Iterator[Action]:
     """At a provider, end the instances that it may no longer run. If those are all, the job ends."""
-    if (job := facts.job) is None:
-        return
+    job = facts.job
+    assert job is not None
     silent_s = (now - job.confirmed_at).total_seconds()
     if job.parted or silent_s > NUMBERS.job_orphaned_s:
         yield Fail(job.parted or f"its orchestrator was silent for {silent_s:.0f} s")

@@ -25,7 +25,7 @@ def lift_leases(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def release(facts: Facts, now: datetime) -> Iterator[Action]:
     """End the part of each site of which nothing is wanted."""
-    wanted = {one.site for one in facts.active} if facts.parts else set()
+    wanted = {one.site for one in facts.active}
     for site, part in facts.parts.items():
         if site not in wanted and part.state not in (PartState.REVERTING, PartState.ENDED):
             yield Release("nothing is wanted of it", site, part.name)

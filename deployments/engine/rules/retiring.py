@@ -32,7 +32,7 @@ def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:
         one for one in facts.active if one.site and facts.parts[one.site].state is PartState.REFUSED
     )
     failed = [one for one in held if not one.live] + list(refused)
-    if facts.job is not None or not failed:
+    if not failed:
         return
     parts = [facts.parts[site] for site in dict.fromkeys(one.site for one in failed) if site]
     who = ", ".join(part.name for part in parts) or failed[0].machine.name
@@ -46,7 +46,7 @@ def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
     """Place a whole launch again if it has lost an instance: the others were given its address."""
-    if not facts.launching or facts.job is not None:
+    if not facts.launching:
         return
     launched = [one for one in facts.instances if one.round == facts.round and not one.retired]
     who = ", ".join(dict.fromkeys(wording.place_of(facts, one) for one in launched if may_move(one)))
@@ -57,7 +57,7 @@ def broken_launch(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
     """Give a machine back to its owners. They do not wait until its guests have another place."""
-    if facts.job is None and not facts.launching:
+    if not facts.launching:
         guests = (one for one in facts.active if one.machine.reclaimed and one.desired is not Desired.HOLD)
         for machine, there in grouped(guests, lambda one: one.machine).items():
             yield Retire(wording.reclaimed(machine), there)
@@ -65,16 +65,16 @@ def evicted(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def displaced(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire what has ended because of its place, once nothing else of its ensemble node runs there."""
-    movable = [one for one in facts.instances if may_move(one)] if facts.job is None else []
-    busy = {(one.node, one.machine) for one in facts.active} if movable else set()
-    gone = (one for one in movable if not one.current or (one.node, one.machine) not in busy)
+    movable = [one for one in facts.instances if may_move(one)]
+    busy = {(one.node, one.machine.id) for one in facts.active}
+    gone = (one for one in movable if not one.current or (one.node, one.machine.id) not in busy)
     for why, instances in grouped(gone, lambda one: one.detail).items():
         yield Retire(why, instances)
 
 
 def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire an ended instance that somebody starts again, if it cannot do so where it was."""
-    resuming = [one for one in facts.active if one.resuming] if facts.job is None else []
+    resuming = [one for one in facts.active if one.resuming]
     if not resuming:
         return
     placed = sorted((one for one in facts.active if one.current), key=lambda one: one.round)
@@ -100,8 +100,6 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
 
     The allocations of an ensemble node change together. The successor of one that is dropped is the whole version.
     """
-    if facts.job is not None:
-        return
     successors = {one.name for one in facts.active if one.new}
 
     def why(one: Instance) -> str:
@@ -127,7 +125,7 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
 def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let the ended instances of an ensemble node move with the others, unless somebody has stopped them."""
     moving = {one.node for name in facts.missing if (one := facts.current.get(name)) and one.retired}
-    moving -= {one.node for one in facts.active} if moving else set()
+    moving -= {one.node for one in facts.active}
     if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):
         yield Retire("its ensemble node moves", ended)
 

@@ -21,8 +21,8 @@ def resume(facts: Facts, now: datetime) -> Iterator[Action]:
 def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let new instances run once nothing that they replace can run. Until then they stand by."""
     new = [one for one in facts.active if one.new]
-    if not new or facts.job is not None:
-        return  # a provider does so when its orchestrator says it
+    if not new:
+        return
     if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
         new = [one for one in new if one.desired is not Desired.HOLD]
     waiting = _waiting(facts, new)

@@ -126,7 +126,7 @@ def test_programs_see_provisioning_even_if_the_first_report_says_running() -> No
 
 def test_a_deployment_that_was_opened_again_in_vain_ends_again() -> None:
     refused = running("mail", status=AllocationStatus.FAILED, cause="refused")
-    plan = reconcile(facts("mail:1", refused, job=Job(confirmed_at=NOW), status=Status.FAILED), NOW)
+    plan = reconcile(facts("mail:1", refused, status=Status.FAILED), NOW)
     assert (plan.expected.status, plan.expected.ended) == (Status.FAILED, True)
 
 

@@ -11,6 +11,7 @@ from bench.sim.sites.world import BEGIN
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.engine.rules.retiring import may_move
 from deployments.rules.failures import Cause
 from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status
 from tests.unit.deployments.engine.any_order.network import Network, Step
@@ -62,7 +63,8 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
     facts = step.plan.facts
     if facts.launching or (facts.job is not None and facts.job.whole):
         return  # these are all or nothing
-    for node in {one.node for one in _harmed(step.plan)}:
+    lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
+    for node in {one.node for one in _harmed(step.plan) if one.site not in lost}:
         own = tuple(one for one in facts.instances if one.node == node)
         alone = replace(
             facts,
@@ -97,6 +99,10 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     if facts.status is Status.RUNNING:
         assert facts.desired is Desired.RUN
         assert not facts.missing
+        busy = {one.node for one in facts.active}
+        assert all(one.node in busy for one in facts.instances if may_move(one)), (
+            "something lost has not moved"
+        )
         broken = any(one.new and one.hash in network.broken for one in facts.instances)
         assert running == {one.key for one in facts.active if not (broken and one.new)}
 

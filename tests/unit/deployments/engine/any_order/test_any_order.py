@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Callable
 
+import pytest
 from hypothesis import HealthCheck, event, note, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -26,7 +27,6 @@ from deployments.engine.facts import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Status
 from deployments.rules.versions import Wanted
-from tests.support.examples import examples
 from tests.unit.deployments.engine.any_order import rules
 from tests.unit.deployments.engine.any_order.network import NODES, Network, Step, wanted
 
@@ -36,6 +36,8 @@ WHICH = st.integers(0, 5)
 NAMES = st.sampled_from(list(NODES))
 WEATHERS = st.sampled_from([Weather(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)])
 QUIET_S = 70.0
+# Names and numbers, which the statistics leave out.
+NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory)\b|\d+"
 LAUNCHED = (Status.PROVISIONING, Status.RUNNING, Status.UPDATING)
 
 
@@ -73,13 +75,13 @@ class AnyOrder(RuleBasedStateMachine):
     @rule(name=NAMES, stop=st.booleans(), pause_s=PAUSES)
     def stop_start_or_restart_an_allocation(self, name: str, stop: bool, pause_s: float) -> None:
         facts = self.deployment.rows
-        one = facts.current.get(name)
+        one = facts.current.get(name) if name in facts.version else None
         if one is not None and facts.ended:
             self._start_deployment(one)
         elif one is not None and self._takes_wishes() and not one.retired:
             if stop and one.live and one.active:
                 self.deployment.stop_allocation(one)
-            elif not one.live or (one.active and (one.site or one.status is AllocationStatus.RUNNING)):
+            elif not one.new or not one.live:
                 self.deployment.start_allocation(one)
         self._pass(pause_s)
 
@@ -110,15 +112,12 @@ class AnyOrder(RuleBasedStateMachine):
             )
         self._pass(pause_s)
 
-    @rule(
-        which=WHICH,
-        status=st.sampled_from([AllocationStatus.FAILED, AllocationStatus.COMPLETED]),
-        pause_s=PAUSES,
-    )
-    def let_a_program_end(self, which: int, status: AllocationStatus, pause_s: float) -> None:
-        if running := [each for each in self.network.executions() if each[0].works]:
-            _, deployment, one = running[which % len(running)]
-            deployment.worker.end(one.key, status, "exit_code")
+    @rule(names=st.just(set(NODES)) | st.sets(NAMES), fails=st.booleans(), pause_s=PAUSES)
+    def let_programs_end(self, names: set[str], fails: bool, pause_s: float) -> None:
+        status = AllocationStatus.FAILED if fails else AllocationStatus.COMPLETED
+        for node, deployment, one in list(self.network.executions()):
+            if node.works and one.name in names:
+                deployment.worker.end(one.key, status, "exit_code")
         self._pass(pause_s)
 
     @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
@@ -279,11 +278,7 @@ def _tell(step: Step) -> None:
         event(f"{role}: {before} -> {after}")
 
 
-NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory)\b|\d+"
-
-
-def test_the_engine_keeps_its_rules_in_any_order() -> None:
-    tried = settings(
-        max_examples=examples(250), stateful_step_count=20, suppress_health_check=list(HealthCheck)
-    )
+@pytest.mark.parametrize("count", [50, pytest.param(1_000, marks=pytest.mark.long)])
+def test_the_engine_keeps_its_rules_in_any_order(count: int) -> None:
+    tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(seed(20261227)(AnyOrder), settings=tried)
