@@ -53,11 +53,12 @@ def add(begin: int, end: int, *, node: Node, owners: list[Identity], now: dateti
 
     from deployments.bids.services.bidding import demand_of
     from deployments.ensemble import parse
+    from deployments.ensemble.document import ensemble_document
     from deployments.models import Allocation, Deployment, Version
 
     config = parse(json.dumps(tree(0))).required()
     same = {"demand": demand_of(config).document()}
-    asked = {"number": 1, "ensemble": config.document(), "source": json.dumps(tree(0), indent=2)}
+    asked = {"number": 1, "ensemble": ensemble_document(config), "source": json.dumps(tree(0), indent=2)}
     rows = [_deployment(number, node, owners, now, same) for number in range(begin, end)]
     for row in rows:
         row.version = Version(deployment_id=row.pk, **asked)

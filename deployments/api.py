@@ -170,8 +170,8 @@ class DeploymentDetailSerializer(DeploymentSerializer):
 
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
-        found = succession_of(row, identity_of(self.context["request"]))
-        return asdict(found) if found else None
+        succession = succession_of(row, identity_of(self.context["request"]))
+        return asdict(succession) if succession else None
 
     def get_warnings(self, row: Deployment) -> list[dict[str, Any]]:
         """Return the warnings about its placement."""

@@ -122,8 +122,8 @@ def take_away(removed: Callable[[str], None]) -> int:
     marked = Deployment.objects.filter(delete_wanted=True, status__in=states.TERMINAL)
     # Keep the rows while a site has to be told to stop its part; after some hours it stops on its own.
     since = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s)
-    untold = Part.objects.filter(stop_asked_at__gt=since).exclude(SETTLED)
-    marked = marked.exclude(pk__in=untold.values("deployment"))
+    unsettled = Part.objects.filter(stop_asked_at__gt=since).exclude(SETTLED)
+    marked = marked.exclude(pk__in=unsettled.values("deployment"))
     # Keep a job until its orchestrator knows that it has ended, or that site would start it again on another node.
     unheard = Job.objects.filter(over=False, confirmed_at__gt=since)
     marked = marked.exclude(pk__in=unheard.values("pk"))

@@ -294,23 +294,23 @@ def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) 
     """
     rows = list(deployment.allocations.all())
     own, marked, number = name.partition("~")
-    found = next((row for row in rows if own in {str(row), row.name, row.public_id}), None)
+    match = next((row for row in rows if own in {str(row), row.name, row.public_id}), None)
     if not name and len(rows) == 1:
-        found = rows[0]
-    if found and marked:
-        found = deployment.instances.filter(with_id(f"{found.public_id}~{number}")).first()
-    if found is None:
+        match = rows[0]
+    if match and marked:
+        match = deployment.instances.filter(with_id(f"{match.public_id}~{number}")).first()
+    if match is None:
         refusal = not_found("allocation", name or "(none given)")
         refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")
         raise refusal
-    if not (found.current or replaced):
+    if not (match.current or replaced):
         raise Refusal(
             "allocation_not_running",
-            f"{found.instance_name} is not the instance of {found} that serves now",
+            f"{match.instance_name} is not the instance of {match} that serves now",
             status=409,
             hint=f"name it without ~{number}",
         )
-    return found
+    return match
 
 
 def with_version(rows: QuerySet[Row]) -> QuerySet[Row]:

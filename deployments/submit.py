@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import sites_to_ask
 from deployments.ensemble import Parsed, Problem, parse, parse_document
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
 from deployments.files.services import demand_bundles
 from deployments.image.services import with_images
@@ -72,7 +73,7 @@ def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Gi
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
     """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
-    if allowances_needed(ensemble.document()) and not _others_asked(owner, ensemble):
+    if allowances_needed(ensemble_document(ensemble)) and not _others_asked(owner, ensemble):
         refuse_forbidden(ensemble, node, owner)
     demand_bundles(owner, ensemble)
     demand_secrets(owner, ensemble)

@@ -67,13 +67,13 @@ class Hours:
         self.loop.at(SUBMIT_S, self._death, end)
         self.loop.run(end)
         market, services = self.market, self.market.services.values()
-        shares = [service.share(end) for service in services]
+        fractions = [service.availability(end) for service in services]
         self.loop.run(end + self.plan.away_s + QUIET_S)
         return Outcome(
-            services=len(shares),
+            services=len(fractions),
             never=sum(service.begun is None for service in services),
-            up=sum(shares) / len(shares),
-            worst=min(shares),
+            up=sum(fractions) / len(fractions),
+            worst=min(fractions),
             twice_s=sum(service.twice_s for service in services),
             leaked=self._leaked(),
             deaths=self.deaths,

@@ -37,7 +37,7 @@ class Service:
             self._count(now)
             self.places.discard(place)
 
-    def share(self, now: float) -> float:
+    def availability(self, now: float) -> float:
         """Return the part of the time since its first start in which it ran."""
         if self.begun is None or now <= self.begun:
             return 0.0

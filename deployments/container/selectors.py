@@ -88,23 +88,23 @@ def find(call: Call, key: str, executor: str = "") -> Allocation:
     Otherwise raises Refusal, which says whether the container is external, has ended, or does not exist.
     """
     rows = own_rows(call, executor)
-    found = [row for row in rows if key in (row.public_id, row.execution_id, container_name(row))]
-    if not found:
+    matches = [row for row in rows if key in (row.public_id, row.execution_id, container_name(row))]
+    if not matches:
         # A name of the caller's own means nobody else's container, also after its end.
         own = Q(name=key) | Q(allocations__in=Allocation.objects.filter(_named(key)))
         if visible_to(call.invoker).filter(own, owner=call.invoker).exists():
             rows = rows.filter(owner=call.invoker)
-        found = list(called(rows, call.invoker, key, what="containers", named=_named)[: SHOWN + 1])
-    if len(found) > 1:
-        ids = ", ".join(row.execution_id for row in found[:SHOWN])
+        matches = list(called(rows, call.invoker, key, what="containers", named=_named)[: SHOWN + 1])
+    if len(matches) > 1:
+        ids = ", ".join(row.execution_id for row in matches[:SHOWN])
         raise Refusal(
             "ambiguous",
             f"more than one container is called {key}",
             status=409,
-            hint=f"name it by its execution id: {ids}{', ...' if len(found) > SHOWN else ''}",
+            hint=f"name it by its execution id: {ids}{', ...' if len(matches) > SHOWN else ''}",
         )
-    if found:
-        return found[0]
+    if matches:
+        return matches[0]
     _refuse_external(call, key)
     _refuse_ended(call, key)
     refusal = not_found("container", key)

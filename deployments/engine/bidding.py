@@ -119,14 +119,14 @@ class Bidder:
         """Return how a queued deployment stands if a round would tell nothing new; None if it needs one."""
         deployment = self._deployment
         requested = request_of(deployment, ensemble)
-        found = bidding.offers(
+        obstacles = bidding.offers(
             deployment.orchestrator, requested, self._usage, owner=deployment.owner, ahead=ahead
         )
-        if not any(found.values()):
+        if not any(obstacles.values()):
             return None
         if not queue.asks_others(deployment, requested):
-            lines = [one for many in found.values() for one in many]
-            return self.unplaced(facts, ensemble, tuple(found), lines, now)
+            lines = [one for many in obstacles.values() for one in many]
+            return self.unplaced(facts, ensemble, tuple(obstacles), lines, now)
         # It asks again after each pause, and once before it gives up.
         due = time_is_up(facts, now) or queue.ask_due(now, deployment.queued_at, facts.asked_at)
         return None if self._has_room or due else Waiting()

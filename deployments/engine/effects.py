@@ -8,7 +8,7 @@ from datetime import datetime
 
 from deployments.engine import plan
 from deployments.engine.facts import Facts, Instance, Part, Waiting
-from deployments.remote.rules.parts import begins, state_when_told
+from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, written_off
 
@@ -44,7 +44,7 @@ def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Fact
     keys, before = action.keys, set()
     if isinstance(action, plan.Discard):
         left = tuple(one for one in facts.instances if one.key not in keys)
-        return _told(replace(facts, instances=left), action, now)
+        return _wished(replace(facts, instances=left), action, now)
     if isinstance(action, plan.SwitchOver):
         before = {one.key for new in action.instances if (one := facts.current.get(new.name))} - keys
     instances = tuple(
@@ -52,7 +52,7 @@ def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Fact
         for one in facts.instances
     )
     facts = replace(facts, instances=instances)
-    return facts if isinstance(action, plan.Start | plan.WriteOff) else _told(facts, action, now)
+    return facts if isinstance(action, plan.Start | plan.WriteOff) else _wished(facts, action, now)
 
 
 def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
@@ -89,18 +89,18 @@ def _replaced(one: Instance) -> Instance:
     return replace(one, desired=Desired.RETIRE, current=False)
 
 
-def _told(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
+def _wished(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
     """Return the facts with the next generation of each part that the action concerns."""
     sites = {one.site for one in action.instances} - {""}
-    return _with_parts(facts, [told(facts.parts[site], wish_of(action), now) for site in sorted(sites)])
+    return _with_parts(facts, [with_wish(facts.parts[site], wish_of(action), now) for site in sorted(sites)])
 
 
-def told(part: Part, desired: Desired, now: datetime) -> Part:
+def with_wish(part: Part, desired: Desired, now: datetime) -> Part:
     """Return a part once the wish for some of its instances has become `desired`."""
     if begins(part.state, desired):
         part = replace(part, heard_at=now, lost_at=None, stop_asked_at=None, tries=0)
         part = replace(part, refusal="", refusal_lines=(), abandoned="")
-    part = replace(part, generation=part.generation + 1, state=state_when_told(part.state, desired))
+    part = replace(part, generation=part.generation + 1, state=state_after_wish(part.state, desired))
     let_go = part.whole and part.state is PartState.ENDED
     return replace(part, observed_generation=part.generation) if let_go else part
 

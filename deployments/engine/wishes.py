@@ -76,11 +76,11 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
 
     It keeps its name, volumes and ports. If its deployment has ended, that runs again, too.
     """
-    found = Allocation.objects.select_related("deployment").get(pk=allocation.pk)
-    if not found.startable:
+    current = Allocation.objects.select_related("deployment").get(pk=allocation.pk)
+    if not current.startable:
         return
-    if found.deployment.status in states.TERMINAL and not found.deployment.site:
-        deployment_start(found.deployment_id, [found.pk], actor=actor, name=name, now=timezone.now())
+    if current.deployment.status in states.TERMINAL and not current.deployment.site:
+        deployment_start(current.deployment_id, [current.pk], actor=actor, name=name, now=timezone.now())
         return
     with _wishing(allocation) as (deployment, row):
         if row.startable and row.desired != Desired.RETIRE:

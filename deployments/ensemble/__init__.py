@@ -2,7 +2,7 @@
 
 parsed = parse(text)            # never raises; every error with path, line, column and hint
 ensemble = parsed.required()    # or the Refusal `invalid_ensemble`
-ensemble.document()             # the V1 JSON; Ensemble.from_document reads it back
+ensemble_document(ensemble)     # the V1 JSON; ensemble_of reads it back
 levels(ensemble)                # {allocation: level} by depends_on
 """
 

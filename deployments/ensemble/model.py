@@ -329,19 +329,3 @@ class Ensemble:
     def node_of(self, allocation: str) -> NodeSpec | None:
         """Return the node that holds `allocation`."""
         return next((node for node in self.nodes.values() if allocation in node.allocations), None)
-
-    def document(self) -> dict[str, Any]:
-        """Return the original's JSON, `{"V1": {...}}`."""
-        from deployments.ensemble.document import ensemble_document
-
-        return ensemble_document(self)
-
-    @classmethod
-    def from_document(cls, document: Mapping[str, Any]) -> Ensemble:
-        """Return the ensemble of a document that `document` made. Raise ValueError for another one.
-
-        The document comes from the database and is trusted; `parse_document` checks one from outside.
-        """
-        from deployments.ensemble.document import ensemble_of
-
-        return ensemble_of(document)

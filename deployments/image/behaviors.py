@@ -131,7 +131,7 @@ def image_item(row: Image, users: Users) -> ImageItem:
         brought=row.brought,
         owner=row.owner.did if row.owner else "",
         owner_name=str(row.owner) if row.owner else "",
-        team=getattr(row, "team", None) or "",
+        team=row.team or "",
         created_at=row.created_at.isoformat(),
         used_at=row.used_at.isoformat(),
         allocations=users.allocations,

@@ -33,7 +33,7 @@ def images_visible_to(identity: Identity) -> QuerySet[Image]:
     shared = Deployment.objects.filter(team__isnull=False, delete_wanted=False)
     named = Concat("team__organisation__name", Value("/"), "team__name")
     team = shared.filter(pk=OuterRef("pulled_for")).values_list(named)
-    rows: QuerySet[Image] = Image.objects.annotate(team=Subquery(team, output_field=CharField()))
+    rows: QuerySet[Image] = Image.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
     rows = rows.filter(delete_wanted=False).select_related("node", "owner")
     if bound_to(identity):
         return rows.none()

@@ -20,8 +20,8 @@ from node.actors.registry import Call, behavior
 @behavior(f"{OWN_INBOX}start", request=messages.OfAllocation, response=messages.Done, changes=True)
 def inbox_start(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended; one that runs, or waits for its start, is left alone."""
-    found = allocation_of(_found(call, request.alloc_name).deployment, request.alloc_name)
-    allocation_start_ask(found, actor=call.invoker.did, name=call.invoker.name)
+    serving = allocation_of(_found(call, request.alloc_name).deployment, request.alloc_name)
+    allocation_start_ask(serving, actor=call.invoker.did, name=call.invoker.name)
     return messages.Done(ok=True)
 
 

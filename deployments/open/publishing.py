@@ -76,8 +76,8 @@ def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool,
 
 def publications_coming(new: Deployment, ensemble: Ensemble, now: datetime) -> list[Publication]:
     """Return the publications that will move to a deployment when its predecessors have ended."""
-    found = _of_former_versions(new, ensemble, now) if new.predecessors else ()
-    return [Publication.at(address) for address, _, by in found if not lacks_on(by, new, PUBLISH)]
+    inherited = _of_former_versions(new, ensemble, now) if new.predecessors else ()
+    return [Publication.at(address) for address, _, by in inherited if not lacks_on(by, new, PUBLISH)]
 
 
 def _of_former_versions(

@@ -98,10 +98,10 @@ def previews(
         return priced, reasons
     listed, silent = sites_to_ask(requested)
     peers = list(Peer.objects.filter(did__in=listed))
-    told = [predecessors_at(owner, requested.claimant.predecessors.ids, peer) for peer in peers]
+    members = [predecessors_at(owner, requested.claimant.predecessors.ids, peer) for peer in peers]
     if peers:
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
-            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, told):
+            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, members):
                 reasons += _taken(peer, answers, priced)
                 if why:
                     silent[peer.did] = why
@@ -139,7 +139,7 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
             priced.append(Priced(answer.ensemble_node, node, answer.terms))
         subject = {"subject": answer.ensemble_node}
         told = answer.reasons or answer.terms.beside
-        reasons += [complete(subject | one | {"peer": node.name}) for one in told]
+        reasons += [complete({**subject, **one, "peer": node.name}) for one in told]
     return reasons
 
 

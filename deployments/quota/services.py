@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.document import ensemble_of
 from deployments.models import Deployment, Quota
 from deployments.quota.rules import Amounts, Limits, broken
 from deployments.rules import states
@@ -65,20 +65,20 @@ def _kept_by(owners: list[Identity], without: str) -> Counter[int]:
     """Return the bytes in each owner's kept containers, less what the demand of an unfinished deployment covers."""
     rows = kept_counted().filter(owner__in=owners, node__left_at=None).exclude(deployment_id=without)
     sizes = rows.values_list("owner", "deployment_id").annotate(sum=Sum("size_bytes"))
-    found = Counter[int]()
+    total = Counter[int]()
     if sizes:
         going = Deployment.objects.filter(pk__in=rows.values("deployment_id"), status__in=states.UNFINISHED)
         covered = {row.pk: Amounts.of(demand_in(row)).disk_bytes for row in going.only("demand")}
         for owner, key, size in sizes:
-            found[owner] += max(0, size - covered.get(key, 0))
-    return found
+            total[owner] += max(0, size - covered.get(key, 0))
+    return total
 
 
 def demand_in(deployment: Deployment) -> Demand:
     """Return the resources that a deployment needs. If an earlier release did not store them, read its ensemble."""
     if deployment.demand:
         return Demand.parse(deployment.demand)
-    return demand_of(Ensemble.from_document(deployment.ensemble))
+    return demand_of(ensemble_of(deployment.ensemble))
 
 
 def quota_reasons(

@@ -112,6 +112,19 @@ CAUSES: Mapping[str, tuple[str, str]] = {
     ),
     Cause.REFUSED: ("a site that keeps its place free", "start it again later, or deploy it again"),
     Cause.DEPENDENCY_FAILED: ("dependencies that get ready", "mend what it depends on, and start both again"),
+    Cause.NODE_LOST: (
+        "a node that keeps reporting",
+        "start it again when the node is back, or let it move by itself (failure_recovery: redeploy)",
+    ),
+    Cause.STOPPED_THERE: ("a site that keeps it running", "ask the operator of that site, or start it again"),
+    Cause.LEASE_OVER: (
+        "a site that hears from this one, and has guest hours",
+        "start it again, or let it move by itself (failure_recovery: redeploy)",
+    ),
+    Cause.UNCONFIRMED: (
+        "a site or node that confirms its end",
+        "wait: it is stopped as soon as that answers",
+    ),
     Cause.GONE: (
         "an allocation that runs until it is stopped",
         "something removed it from the machine; deploy it again",

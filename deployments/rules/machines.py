@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from capabilities.rules.product import DMS
@@ -40,9 +40,7 @@ def apart_warnings(placed: Iterable[tuple[object, str, str]]) -> list[Problem]:
     return [Problem(NODES, 0, 0, said, _HINT)]
 
 
-def one_machine_reasons(
-    ensemble: Ensemble, missing: Iterable[str], reasons: Iterable[Mapping[str, str]]
-) -> list[Line]:
+def one_machine_reasons(ensemble: Ensemble, missing: Iterable[str], reasons: Iterable[Line]) -> list[Line]:
     """Return why the amounts in `reasons` are sums, for each missing ensemble node with several allocations."""
     short = {reason["subject"] for reason in reasons if reason["check"] in _AMOUNTS}
     hint = (

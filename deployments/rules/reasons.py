@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from typing import TypedDict, cast
 
 from capabilities.rules.refusal import Reason
 
-Line = dict[str, str]
-MEMBERS = ("subject", "peer", "check", "message", "path", "needed", "available", "hint", "passing")
 # Marks a reason that an empty node would not give, or that depends on the time of day: waiting can help.
 PASSING = "yes"
 # The check of a line that is no obstacle on its node: it says why no other node takes over.
@@ -16,12 +15,29 @@ VOLUME_HERE = "volume.here"
 QUEUED = "queued: "
 
 
+class Line(TypedDict):
+    """A failed check as rows and answers hold it. A member that does not apply is empty."""
+
+    subject: str  # the ensemble node or allocation that it is about
+    peer: str  # the node or site that has refused
+    check: str
+    message: str
+    path: str
+    needed: str
+    available: str
+    hint: str
+    passing: str
+
+
+MEMBERS = tuple(Line.__annotations__)
+
+
 def line(reason: Reason, *, subject: str = "", peer: str = "") -> Line:
     """Return a failed check as a line with all members, also the empty ones."""
     return complete({"subject": subject or reason.path, "peer": peer} | reason.document())
 
 
-def may_pass(missing: Iterable[str], reasons: Iterable[Mapping[str, str]]) -> bool:
+def may_pass(missing: Iterable[str], reasons: Iterable[Line]) -> bool:
     """Return whether each missing ensemble node has a node that refuses it only for reasons that may pass."""
     refusing: dict[tuple[str, str], bool] = {}
     for reason in reasons:
@@ -32,12 +48,12 @@ def may_pass(missing: Iterable[str], reasons: Iterable[Mapping[str, str]]) -> bo
     return bool(names) and names <= waits
 
 
-def complete(known: Mapping[str, str]) -> Line:
+def complete(known: Mapping[str, object]) -> Line:
     """Return the line with all members; missing ones are empty."""
-    return {member: str(known.get(member, "")) for member in MEMBERS}
+    return cast("Line", {member: str(known.get(member, "")) for member in MEMBERS})
 
 
-def sentence(reason: Mapping[str, str]) -> str:
+def sentence(reason: Line) -> str:
     """Return the failed check with its numbers as a sentence."""
     text = reason.get("message") or reason.get("check", "")
     needed, available = reason.get("needed", ""), reason.get("available", "")
@@ -48,7 +64,7 @@ def sentence(reason: Mapping[str, str]) -> str:
     return text
 
 
-def not_placed(missing: Sequence[str], reasons: Sequence[Mapping[str, str]]) -> str:
+def not_placed(missing: Sequence[str], reasons: Sequence[Line]) -> str:
     """Return one sentence why ensemble nodes were not placed, with the first of the reasons."""
     nodes = ", ".join(missing)
     if not reasons:
@@ -58,7 +74,7 @@ def not_placed(missing: Sequence[str], reasons: Sequence[Mapping[str, str]]) -> 
     return f"not placed: {nodes}: {sentence(reasons[0])}{rest}"
 
 
-def shortage(reasons: Iterable[Mapping[str, str]]) -> str:
+def shortage(reasons: Iterable[Line]) -> str:
     """Return what a queued deployment needs and how much of it is free."""
     parts = []
     for reason in reasons:
@@ -73,16 +89,16 @@ def shortage(reasons: Iterable[Mapping[str, str]]) -> str:
     return "; ".join(filter(None, dict.fromkeys(parts)))
 
 
-def queued_for(reasons: Iterable[Mapping[str, str]]) -> str:
+def queued_for(reasons: Iterable[Line]) -> str:
     """Return the reason of a deployment in the queue."""
     return f"{QUEUED}{shortage(reasons)}"
 
 
-def too_late(status: str, waited: Sequence[Mapping[str, str]]) -> str:
+def too_late(status: str, waited: Sequence[Line]) -> str:
     """Return a sentence that the deadline has passed, and what the deployment was waiting for."""
     names = [
         f"{item['subject']} ({item['available']})" if item["peer"] else item["subject"] for item in waited
     ]
     more = f" and {len(names) - 3} more" if len(names) > 3 else ""
-    told = f": waited for {', '.join(names[:3])}{more}" if names else ""
-    return f"the deadline passed while {status}{told}"
+    rest = f": waited for {', '.join(names[:3])}{more}" if names else ""
+    return f"the deadline passed while {status}{rest}"

@@ -78,10 +78,14 @@ def users_of(secrets: Iterable[Secret]) -> dict[int, list[Deployment]]:
     members = TeamMembership.objects.filter(team__in=teams).values("identity")
     rows = Deployment.objects.filter(Q(owner__in=people) | Q(owner__in=members), site="", delete_wanted=False)
     # Few ensembles name secrets, and the others are not worth parsing.
-    told = rows.filter(status__in=states.UNFINISHED).annotate(text=Cast("version__ensemble", TextField()))
+    unfinished = rows.filter(status__in=states.UNFINISHED).annotate(
+        text=Cast("version__ensemble", TextField())
+    )
     usable: dict[int, Usable] = {}
     for row in (
-        told.filter(text__contains="secret").select_related("owner", "team", "version").order_by("created_at")
+        unfinished.filter(text__contains="secret")
+        .select_related("owner", "team", "version")
+        .order_by("created_at")
     ):
         if row.owner_id not in usable:
             usable[row.owner_id] = usable_by(row.owner)

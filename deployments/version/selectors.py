@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from uuid import UUID
 
+from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Version
 from deployments.rules.versions import Wanted, only, outline
@@ -16,7 +17,7 @@ KEPT = 128
 @lru_cache(maxsize=KEPT)
 def ensemble_in(version_id: UUID) -> Ensemble:
     """Return the ensemble of a version."""
-    return Ensemble.from_document(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
+    return ensemble_of(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
 
 
 @lru_cache(maxsize=KEPT)

@@ -172,7 +172,7 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         disputed=row.disputed,
         owner=row.owner.did if row.owner else "",
         owner_name=str(row.owner) if row.owner else "",
-        team=getattr(row, "team", None) or "",
+        team=row.team or "",
         used_bytes=row.used_bytes,
         measured_at=row.measured_at.isoformat() if row.measured_at else None,
         mounted_at=row.mounted_at.isoformat() if row.mounted_at else None,

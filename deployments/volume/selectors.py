@@ -40,7 +40,7 @@ def volumes_visible_to(identity: Identity) -> QuerySet[Volume]:
     shared = Allocation.objects.filter(deployment__team__isnull=False, deployment__delete_wanted=False)
     named = Concat("deployment__team__organisation__name", Value("/"), "deployment__team__name")
     team = shared.filter(pk=OuterRef("last_allocation")).values_list(named)
-    rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))
+    rows: QuerySet[Volume] = Volume.objects.annotate(team=Subquery(team, output_field=CharField()))  # type: ignore[no-redef]
     rows = rows.filter(delete_wanted=False).select_related("node", "owner")
     if bound_to(identity):
         return rows.none()

@@ -74,6 +74,9 @@ class Image(Recorded):
     seen_at = models.DateTimeField(default=timezone.now, help_text="The last sign of life of a pull.")
     delete_wanted = models.BooleanField(default=False)
 
+    # No column: the query for what a person may see adds the name of the team with which the image is shared.
+    team: str | None = None
+
     class Meta:
         ordering = ["label", "pk"]
         constraints = [models.UniqueConstraint(fields=["node", "image_id", "wanted"], name="image_once")]

@@ -87,6 +87,9 @@ class Volume(Recorded):
     delete_wanted = models.BooleanField(default=False)
     created_at = models.DateTimeField(default=timezone.now, editable=False)
 
+    # No column: the query for what a person may see adds the name of the team with which the volume is shared.
+    team: str | None = None
+
     class Meta:
         ordering = ["name"]
         constraints = [models.UniqueConstraint(fields=["node", "folder", "name"], name="volume_once")]

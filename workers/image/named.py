@@ -15,7 +15,7 @@ from workers.files.downloads import downloaded
 from workers.files.store import Store
 from workers.image.cleaning import full_for
 
-TOLD_S = 2.0
+PROGRESS_EVERY_S = 2.0
 
 
 def fetch(node: Node, row: VmImage) -> None:
@@ -24,7 +24,7 @@ def fetch(node: Node, row: VmImage) -> None:
 
     def say(text: str) -> None:
         nonlocal told
-        if time.monotonic() - told > TOLD_S:
+        if time.monotonic() - told > PROGRESS_EVERY_S:
             told = time.monotonic()
             rows.update(progress=text[:500])
 

@@ -23,7 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.sampling import EVERYBODY, Tally, Wave, begin, widen
 from deployments.bids.services import rounds, sampling
-from deployments.bids.services.predecessors import sites_told
+from deployments.bids.services.predecessors import sites_with_predecessors
 from deployments.models import BidRequest
 from deployments.placement.services.choice import round_suffices
 from node.logger.rules.context import inheriting
@@ -100,7 +100,7 @@ def _ask_unknown(request: BidRequest, count: int) -> None:
 def _in_waves(request: BidRequest, peers: Sequence[Peer], asks: Callable[[BidRequest, Peer], None]) -> None:
     key = sampling.key_of_request(request)
     pinned = {item["V1"].get("Peer", "") for item in request.request["Request"]} - {""}
-    lending = sites_told(request, peers)
+    lending = sites_with_predecessors(request, peers)
     drawn = {peer.did: peer for peer in peers if peer.did in lending or pinned & set(peer_keys(peer))}
     asking: dict[str, Future[None]] = {}
     told: set[str] = set()

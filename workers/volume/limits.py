@@ -37,8 +37,8 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
     reached = [percent for percent in WARNED_AT if used * 100 >= granted * percent]
     if not reached or not granted:
         return
-    told = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
-    if told.filter(data__disk_percent__gte=reached[-1]).exists():
+    notices = allocation.deployment.events.filter(kind=EventKind.NOTICE, allocation=allocation)
+    if notices.filter(data__disk_percent__gte=reached[-1]).exists():
         return
     text = f"{allocation} has used {show_bytes(used)} of the {show_bytes(granted)} of disk that it may write"
     advice = disk_hint(allocation.name)

@@ -207,7 +207,7 @@ class Conversation:
             attempt=row.attempt,
             reason=row.cause,
         )
-        said = InstanceReport(
+        reported = InstanceReport(
             name=one.name,
             node=one.node,
             round=None if self.site.whole else one.round,
@@ -220,7 +220,7 @@ class Conversation:
             ),
             given_back="given back" if one.retired and not self.site.whole else "",
         )
-        if (new := believed(known, said, report.job, self._world.now)) is not None:
+        if (new := believed(known, reported, report.job, self._world.now)) is not None:
             self.deployment.change(
                 row.key,
                 status=AllocationStatus(new.status),

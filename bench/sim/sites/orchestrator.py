@@ -13,7 +13,7 @@ from bench.sim.sites.provider import keeps_bids
 from bench.sim.sites.world import Node, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import facts
-from deployments.engine.effects import told
+from deployments.engine.effects import with_wish
 from deployments.engine.facts import Bidding, Facts, Instance, Open, Part, Predecessor, Unplaced, Waiting
 from deployments.engine.plan import AskForBids, Commit, Plan, Retire, Stop, StopPredecessors, SwitchOver
 from deployments.remote.rules.leases import SILENT
@@ -162,7 +162,7 @@ class Orchestrated(Deployment):
         """Ask a site to commit; return the generation of its part."""
         site, now = self.world.sites[name], self.world.now
         part = self.rows.parts.get(name) or Part(site=name, name=name, whole=site.whole, heard_at=now)
-        self.store(parts={**self.rows.parts, name: told(part, Desired.HOLD, now)})
+        self.store(parts={**self.rows.parts, name: with_wish(part, Desired.HOLD, now)})
         if name not in self.conversations:
             self.conversations[name] = Conversation(self, site)
         if site.whole:

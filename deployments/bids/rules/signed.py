@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, Final
@@ -49,7 +49,7 @@ class Terms:
     host: str = ""
     valid_until: datetime | None = None
     free: Mapping[str, int] = field(default_factory=dict)
-    beside: tuple[dict[str, str], ...] = ()
+    beside: tuple[Mapping[str, object], ...] = ()
     coordinates: Coordinates | None = None
     guests: str = ""
 
@@ -136,7 +136,7 @@ def refusal_sign(
     peer: str,
     did: str,
     location: Mapping[str, Any],
-    reasons: list[dict[str, str]],
+    reasons: Sequence[Mapping[str, object]],
 ) -> dict[str, Any]:
     """Return a signed refusal: `{Refusal}`, with the reasons why a node does not bid."""
     body = {

@@ -41,17 +41,17 @@ def claimant_for(owner_id: int, deployment_id: str, predecessors: Collection[str
     running = Allocation.objects.filter(deployment__in=predecessors, status=Allocation.Status.RUNNING)
     samples = AllocationSample.objects.filter(pk__in=running.values(newest=Subquery(newest.values("pk")[:1])))
     in_use = {
-        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), told)))
-        for key, ram_bytes, told, granted in samples.values_list(
+        key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), sampled)))
+        for key, ram_bytes, sampled, granted in samples.values_list(
             "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
         )
     }
     return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use))
 
 
-def _vram_in_use(granted: Sequence[Mapping[str, Any]], told: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:
+def _vram_in_use(granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:
     """Yield each granted GPU with the VRAM in use; with all that is granted where the driver does not tell."""
-    used = {one.get("index"): one.get("vram_used_bytes") for one in told}
+    used = {one.get("index"): one.get("vram_used_bytes") for one in sampled}
     for gpu in map(Gpu.parse, granted):
         yield gpu if (size := used.get(gpu.index)) is None else replace(gpu, vram_bytes=size)
 
@@ -66,7 +66,7 @@ def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) 
     return {"Predecessors": ids, "Person": person_key(owner.did, peer.did)} if ids else {}
 
 
-def predecessors_told(request: BidRequest, peer: Peer) -> dict[str, Any]:
+def predecessors_named(request: BidRequest, peer: Peer) -> dict[str, Any]:
     """Return `predecessors_at` for a bid request of this site. Gossip never has these members."""
     deployment = request.deployment
     if deployment is None or not (predecessors := replaced_by(deployment)):
@@ -74,11 +74,11 @@ def predecessors_told(request: BidRequest, peer: Peer) -> dict[str, Any]:
     return predecessors_at(deployment.owner, predecessors, peer)
 
 
-def sites_told(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
+def sites_with_predecessors(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
     """Return the DIDs of those among `peers` for which a bid request of this site names predecessors."""
     named = replaced_by(request.deployment) if request.deployment else []
     sites = set(Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True))
-    return {peer.did for peer in peers if peer.did in sites and predecessors_told(request, peer)}
+    return {peer.did for peer in peers if peer.did in sites and predecessors_named(request, peer)}
 
 
 def verified_predecessors(request: BidRequest, person: str) -> list[str]:
@@ -90,5 +90,5 @@ def verified_predecessors(request: BidRequest, person: str) -> list[str]:
     if not named or not request.site:
         return []
     jobs = Deployment.objects.filter(pk__in=named, site=request.site, person__in={person, ""})
-    found = jobs.filter(status__in=states.UNFINISHED).exclude(pk=request.ensemble_id)
-    return sorted(found.values_list("pk", flat=True))
+    unfinished = jobs.filter(status__in=states.UNFINISHED).exclude(pk=request.ensemble_id)
+    return sorted(unfinished.values_list("pk", flat=True))

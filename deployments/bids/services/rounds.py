@@ -21,7 +21,7 @@ from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
-from deployments.bids.services.predecessors import predecessors_told
+from deployments.bids.services.predecessors import predecessors_named
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
@@ -215,7 +215,7 @@ def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
     """Return the bid request for one site, without ensemble nodes pinned to others; None if none remains."""
     ids = peer_keys(peer)
     listed = [item for item in request.request["Request"] if item["V1"].get("Peer", "") in {"", *ids}]
-    return request.request | {"Request": listed} | predecessors_told(request, peer) if listed else None
+    return request.request | {"Request": listed} | predecessors_named(request, peer) if listed else None
 
 
 def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
@@ -244,7 +244,7 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
             continue
         node = node_learn(peer, answer.peer, answer.handle, answer.location)
         told = answer.reasons or answer.terms.beside
-        reasons = [complete({"subject": answer.ensemble_node} | one | {"peer": str(node)}) for one in told]
+        reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
         Bid.objects.get_or_create(
             request=request,
             node=node,

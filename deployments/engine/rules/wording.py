@@ -54,7 +54,7 @@ def waited_for(facts: Facts) -> tuple[Line, ...]:
     return (complete(known | allowed | {"available": "none yet", "hint": MORE_TIME}),)
 
 
-def _unready(facts: Facts, one: Instance) -> Line:
+def _unready(facts: Facts, one: Instance) -> dict[str, str]:
     check = "deadline"
     if one.status is AllocationStatus.PENDING:
         standing_by = "preparing" if one.desired is Desired.STANDBY and not one.prepared else ""

@@ -81,5 +81,5 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         totals=made.totals,
         price=made.price.document(),
         warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
-        volumes=[told.document() for told in volumes_told(call.invoker, config, called)],
+        volumes=[volume.document() for volume in volumes_told(call.invoker, config, called)],
     )

@@ -178,10 +178,10 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     part = Part.objects.filter(deployment=call.ensemble_id, site=call.invoker.did, epoch=request.epoch)
     rows = Allocation.objects.filter(deployment=call.ensemble_id, node__site=call.invoker.did)
     rows = rows.exclude(status__in=states.ALLOCATION_TERMINAL).select_related("deployment__owner")
-    found = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
-    if found is None or not part.exists() or found.deployment.stopping:
+    instance = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
+    if instance is None or not part.exists() or instance.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
-    values = values_of(found.deployment.owner, secrets_of(found.workload))
-    secrets_given(found, values)
+    values = values_of(instance.deployment.owner, secrets_of(instance.workload))
+    secrets_given(instance, values)
     sealed = sealed_values(values, key_of(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

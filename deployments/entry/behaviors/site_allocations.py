@@ -51,9 +51,9 @@ def allocation_restarted(call: Call, request: messages.OfAllocation) -> messages
 @behavior(f"{BASE}start", request=messages.OfAllocation, response=messages.Done, changes=True)
 def allocation_begun(call: Call, request: messages.OfAllocation) -> messages.Done:
     """Start an allocation that has ended or that pauses before a restart; others are left alone."""
-    found = _welcome(call, request)
-    ask = allocation_start_ask if found.restart_at is None else allocation_restart_ask
-    ask(found, actor=call.invoker.did, name=str(call.invoker))
+    instance = _welcome(call, request)
+    ask = allocation_start_ask if instance.restart_at is None else allocation_restart_ask
+    ask(instance, actor=call.invoker.did, name=str(call.invoker))
     return messages.Done(ok=True)
 
 

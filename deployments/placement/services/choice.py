@@ -228,7 +228,7 @@ def _capacity(priced: Iterable[Priced]) -> dict[str, dict[str, int]]:
 
 
 def explain_conflict(
-    problem: Problem, placement: Placement, beside: Iterable[Sequence[Mapping[str, str]]]
+    problem: Problem, placement: Placement, beside: Iterable[Sequence[Mapping[str, object]]]
 ) -> tuple[Placement, list[Line]]:
     """Return the placement with the ensemble nodes that prevent it as missing, and the reasons for the conflict.
 

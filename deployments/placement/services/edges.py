@@ -27,6 +27,7 @@ from deployments.placement.services.choice import (
     priced_of,
 )
 from deployments.rules.states import Desired
+from deployments.version.selectors import ensemble_in
 from node.logger.rules.context import inheriting
 from node.models import Node, Peer
 from node.peers.rules.delivery import Unreachable
@@ -45,7 +46,7 @@ def edges_measure(request: BidRequest) -> None:
     """
     if request.deployment is None:
         return
-    ensemble = Ensemble.from_document(request.deployment.ensemble)
+    ensemble = ensemble_in(request.deployment.version_id)
     if not measured_edges(ensemble):
         return
     until = timezone.now() + timedelta(seconds=NUMBERS.edge_window_s)

@@ -17,7 +17,7 @@ def begins(state: PartState, desired: Desired) -> bool:
     return desired in (Desired.HOLD, Desired.STANDBY, Desired.RUN) and state is not PartState.ALLOCATED
 
 
-def state_when_told(state: PartState, desired: Desired) -> PartState:
+def state_after_wish(state: PartState, desired: Desired) -> PartState:
     """Return the state of a part after a wish for some of its instances."""
     if not begins(state, desired) or state is PartState.ALLOCATING:
         return state

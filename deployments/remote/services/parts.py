@@ -19,7 +19,7 @@ from deployments.bids.services.rounds import changes_parts
 from deployments.ensemble.members.container import KEEPING, KEEPING_SINCE
 from deployments.ensemble.parts import addresses_of
 from deployments.models import Allocation, Bid, Deployment, Part
-from deployments.remote.rules.parts import begins, state_when_told
+from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.events import EventKind
 from deployments.rules.states import Desired, PartState
 from deployments.services.timeline import record
@@ -68,7 +68,7 @@ def parts_tell(
         state = PartState(part.state)
         if begins(state, desired):
             part.heard_at, part.lost_at, part.stop_asked_at, part.tries, part.problem = now, None, None, 0, {}
-        part.state, part.next_at = state_when_told(state, desired), now
+        part.state, part.next_at = state_after_wish(state, desired), now
         part.generation += 1
         part.whole = part.whole and not changes_parts(part.site)
         if part.whole and part.state == PartState.ENDED:

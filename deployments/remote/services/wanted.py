@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from capabilities.rules.version import reaches
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import for_release, part_of
 from deployments.models import STOPPING, Allocation, Part
@@ -102,7 +103,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         **common.model_dump(exclude_unset=True),
         generation=part.generation,
         instances=wishes,
-        ensemble=ensemble.document() if ensemble and held else None,
+        ensemble=ensemble_document(ensemble) if ensemble and held else None,
         environment=environment_of(part.deployment) if goes_on else {},
         lease_s=lease.seconds,
     )
@@ -118,7 +119,7 @@ def _step(part: Part, lease: Lease, now: datetime) -> Due:
             **common.model_dump(exclude_unset=True),
             nonce=part.epoch,
             nodes={row.ensemble_node: row.node.peer_id for row in rows},
-            ensemble=ensemble.document() if ensemble else {},
+            ensemble=ensemble_document(ensemble) if ensemble else {},
             attempts={row.name: min(row.attempt, ATTEMPTS_MAX) for row in rows if row.attempt},
         )
         return Due(COMMIT, commit, part.generation, tuple(row.pk for row in rows))

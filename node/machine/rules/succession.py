@@ -106,15 +106,15 @@ class Account:
         if claimant.holder in self.entries:
             return self.lenders.get(claimant.holder, frozenset())
         named = self._present(claimant.holder, claimant.predecessors.ids)
-        found: set[Holder] = set()
+        holders: set[Holder] = set()
         for one in named:
             last = max(self.successors_of(one), key=lambda later: len(self.lenders[later]), default=one)
             tree = {last, *self.lenders.get(last, ())}
             waiting = tree & self.lenders.keys()
             # It must not wait for one that may run and that it does not replace: nobody would stop that one.
             if tree - waiting <= named and len(waiting) < WAITING_MAX:
-                found |= tree
-        return frozenset(found)
+                holders |= tree
+        return frozenset(holders)
 
     def successors_of(self, holder: Holder) -> frozenset[Holder]:
         """Return the deployments that wait in the room of this one."""

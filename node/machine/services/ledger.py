@@ -47,8 +47,18 @@ from node.wake import node_queue, wake
 from node.workers.selectors import away_reasons
 
 __all__ = [
-    "Ahead", "Granted", "LedgerItem", "LedgerView", "NOBODY_AHEAD",
-    "allocate", "commit", "expire", "ledger", "lock", "release", "free_now",
+    "NOBODY_AHEAD",
+    "Ahead",
+    "Granted",
+    "LedgerItem",
+    "LedgerView",
+    "allocate",
+    "commit",
+    "expire",
+    "free_now",
+    "ledger",
+    "lock",
+    "release",
 ]  # fmt: skip
 
 State = Reservation.State
@@ -270,16 +280,16 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     if line.filter(state=State.COMMITTED, expires_at__gt=now, predecessors=[]).update(**started):
         return
     with transaction.atomic():
-        found = line.select_for_update().first()
-        if found is None or has_expired(found, now):
-            why = "its commit has expired" if found else "nothing is committed for it"
+        locked = line.select_for_update().first()
+        if locked is None or has_expired(locked, now):
+            why = "its commit has expired" if locked else "nothing is committed for it"
             raise Refusal(
                 "allocation_not_committed",
                 f"allocation not committed: {allocation_id}: {why}",
                 status=409,
                 hint="commit it again",
             )
-        if lenders := _lenders_of(found, now):
+        if lenders := _lenders_of(locked, now):
             raise Refusal(
                 "room_borrowed",
                 f"{allocation_id} cannot start: {', '.join(key[:8] for key in lenders)} still holds its room",

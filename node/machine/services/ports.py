@@ -56,12 +56,12 @@ def ports_pass_on(node_ids: Collection[UUID]) -> None:
 
 
 def _with_heirs(node_ids: Collection[UUID]) -> dict[UUID, set[int]]:
-    found: dict[UUID, set[int]] = {}
+    by_node: dict[UUID, set[int]] = {}
     for node_id, port in PortReservation.objects.filter(node__in=node_ids, heir=True).values_list(
         "node", "port"
     ):
-        found.setdefault(node_id, set()).add(port)
-    return found
+        by_node.setdefault(node_id, set()).add(port)
+    return by_node
 
 
 class PortAllocator:

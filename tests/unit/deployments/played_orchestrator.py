@@ -12,6 +12,7 @@ from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.engine import provider
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, Deployment
 from deployments.remote.messages import AllocateRequest, CommitRequest, CommitResponse, PartRequest
@@ -29,7 +30,7 @@ Tree = dict[str, Any]
 
 def part(tree: Tree) -> Tree:
     ensemble, _ = world.parse_or_refuse(tree)
-    return part_of(ensemble, list(ensemble.nodes)).document()
+    return ensemble_document(part_of(ensemble, list(ensemble.nodes)))
 
 
 def commit(

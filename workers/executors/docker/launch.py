@@ -232,10 +232,12 @@ class Launch:
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
         marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
         running = self._engine.client().containers(filters={"label": marks, "status": "running"})
-        found = [one for one in running if public_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other]
-        if not found:
+        siblings = [
+            one for one in running if public_id(one["Labels"].get(f"{LABEL}.allocation", "")) == other
+        ]
+        if not siblings:
             raise ExecutorError(Cause.GONE, f"it has the network of {name}, which does not run")
-        return f"{provision.OF_CONTAINER}{found[0]['Id']}"
+        return f"{provision.OF_CONTAINER}{siblings[0]['Id']}"
 
     def _created(self, document: dict[str, Any]) -> str:
         """Create the container and return its id."""

@@ -80,8 +80,8 @@ def demand_command(request: ExecutionRequest) -> None:
 
 
 def _directory(params: Mapping[str, Any]) -> str:
-    said = str(params.get("working_directory") or "")
-    return said if said.startswith("/") else os.path.normpath(f"/work/{said}")
+    asked = str(params.get("working_directory") or "")
+    return asked if asked.startswith("/") else os.path.normpath(f"/work/{asked}")
 
 
 def command_of(params: Mapping[str, Any]) -> list[str]:

@@ -14,6 +14,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import ensemble_document
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.services.wanted import message_due
 from node.models import Node
@@ -44,7 +45,7 @@ class Earlier:
             "attempt": 1,
             "running_at": None if status in ("Committing", "Provisioning") else now,
             "deadline_at": now + timedelta(hours=1),
-            "ensemble": parse_or_refuse(TREE)[0].document(),
+            "ensemble": ensemble_document(parse_or_refuse(TREE)[0]),
             "source": "as submitted",
         }
         fixed = {"id": self.key, "name": self.key, "owner_id": self.owner, "orchestrator_id": self.here.pk}
@@ -67,7 +68,7 @@ class Earlier:
             name=name,
             type="service",
             executor="process",
-            spec=parse_or_refuse(TREE)[0].document()["V1"]["allocations"][name],
+            spec=ensemble_document(parse_or_refuse(TREE)[0])["V1"]["allocations"][name],
             **usual | values,
         )
 

@@ -8,7 +8,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.document import ensemble_of
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
@@ -64,4 +64,4 @@ def test_the_shorter_of_the_ensembles_and_the_askers_time_holds(
     root = {"max_runtime": own} if own else {}
     tree = world.ensemble({"one": world.allocation("service")}, **root)
     deployment = world.submit(world.make_node(), world.make_owner(), tree, max_runtime_s=asked)
-    assert Ensemble.from_document(deployment.ensemble).max_runtime_s == holds
+    assert ensemble_of(deployment.ensemble).max_runtime_s == holds

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from deployments.ensemble import parse
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.members.container import bundles_of
 
 DIGEST = "ab" * 32
@@ -38,7 +39,7 @@ def test_an_uploaded_file_travels_and_has_a_place() -> None:
         [80],
     )
     assert bundles_of(params) == [DIGEST]
-    again = parse(json.dumps(parsed.required().document())).required()
+    again = parse(json.dumps(ensemble_document(parsed.required()))).required()
     assert again == parsed.required()
 
 
@@ -58,7 +59,7 @@ def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
     assert (params["image"], params["kernel_image"]) == ("/k/disk.raw", "/k/vmlinux")
     assert params["kernel_args"] == "console=ttyS0 root=/dev/vda rw"
     assert params["mmds_message"] == '{"role": "db"}'
-    assert parse(json.dumps(parsed.required().document())).required() == parsed.required()
+    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
 
 
 def test_an_image_can_come_from_the_web() -> None:
@@ -70,7 +71,7 @@ def test_an_image_can_come_from_the_web() -> None:
     assert params["files"] == [
         {"path": "/files/image", "url": "https://example.org/a.qcow2", "checksum": checksum}
     ]
-    assert parse(json.dumps(parsed.required().document())).required() == parsed.required()
+    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
 
 
 def test_disks_share_the_disk_of_the_allocation() -> None:
@@ -79,7 +80,7 @@ def test_disks_share_the_disk_of_the_allocation() -> None:
     params = parsed.required().allocations["a"].execution.params
     assert params["disks"] == [{"size": 256 << 20}, {"size": 128 << 20, "image": "/files/disk2"}]
     assert {"path": "/files/disk2", "bundle": DIGEST} in params["files"]
-    assert parse(json.dumps(parsed.required().document())).required() == parsed.required()
+    assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
     (error,) = parse(ensemble({"disks": [{"size": "1GiB"}]})).errors
     assert error.message == "its disks are larger than its `disk.size`"
 
@@ -90,7 +91,7 @@ def test_a_guest_has_time_to_boot() -> None:
         found = parse(ensemble(healthcheck=check | more)).required()
         spec = found.allocations["a"].healthcheck
         assert spec is not None and spec.start_period_ns == period_s * 10**9
-        assert parse(json.dumps(found.document())).required() == found
+        assert parse(json.dumps(ensemble_document(found))).required() == found
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from deployments.ensemble import Cycle, Ensemble, levels, parse_document, units
+from deployments.ensemble import Cycle, levels, parse_document, units
+from deployments.ensemble.document import ensemble_document, ensemble_of
 from deployments.ensemble.graph import levels_of
 from deployments.ensemble.model import READY_WHEN
 from tests.support.examples import examples
@@ -87,9 +88,9 @@ def test_document_round_trip(document):
     parsed = parse_document(document)
     assert parsed.errors == ()
     ensemble = parsed.required()
-    written = json.loads(json.dumps(ensemble.document()))
-    assert Ensemble.from_document(written) == ensemble
-    assert Ensemble.from_document(written).document() == written
+    written = json.loads(json.dumps(ensemble_document(ensemble)))
+    assert ensemble_of(written) == ensemble
+    assert ensemble_document(ensemble_of(written)) == written
     again = parse_document(written)
     assert again.required() == ensemble
     assert not [problem for problem in again.warnings if "unknown" in problem.message]

@@ -7,7 +7,7 @@ import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble import levels, parse, parse_document
-from deployments.ensemble.document import allocation_document
+from deployments.ensemble.document import allocation_document, ensemble_document
 from deployments.ensemble.endpoint import Endpoint, http_endpoint, own_names
 from deployments.ensemble.manifest import allocation_id, allocation_manifest
 from deployments.ensemble.model import HealthcheckSpec, RestartSpec
@@ -299,7 +299,7 @@ def test_health_and_lifetime_are_typed_and_left_out_of_documents_without_them():
     )
     assert spec.restart == RestartSpec(2, 600 * 10**9, 0, 60 * 10**9)
     assert (spec.max_runtime_s, ensemble.max_runtime_s) == (86_400.0, 5_400.0)
-    assert parse_document(ensemble.document()).required() == ensemble
+    assert parse_document(ensemble_document(ensemble)).required() == ensemble
     plain = allocation_document(parse(json.dumps(BASE)).required().allocations["a"])
     assert not plain.keys() & {"restart", "retry", "max_runtime", "healthcheck", "ready_when"}
 

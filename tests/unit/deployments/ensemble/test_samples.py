@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from deployments.ensemble import Ensemble, Parsed, parse, parse_document
+from deployments.ensemble import Parsed, parse, parse_document
+from deployments.ensemble.document import ensemble_document, ensemble_of
 from deployments.ensemble.text.placeholders import PLACEHOLDER, UNPACKED, fill
 
 ROOT = Path(__file__).resolve().parents[4]
@@ -117,8 +118,8 @@ def test_sample_values_are_typed():
 @pytest.mark.parametrize("name", [name for name, (errors, _) in VERDICTS.items() if not errors])
 def test_document_reads_back_as_the_same_ensemble(name):
     ensemble = sample(name).required()
-    document = json.loads(json.dumps(ensemble.document()))
-    assert Ensemble.from_document(document) == ensemble
+    document = json.loads(json.dumps(ensemble_document(ensemble)))
+    assert ensemble_of(document) == ensemble
     assert parse_document(document).required() == ensemble
     assert parse(json.dumps(document)).required() == ensemble
 

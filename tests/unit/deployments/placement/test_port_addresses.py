@@ -14,9 +14,9 @@ from capabilities.models import Identity
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.bidding import offers
 from deployments.engine.advance import deployment_advance
-from deployments.ensemble import Ensemble, parse, parse_document
+from deployments.ensemble import parse, parse_document
 from deployments.ensemble.binding import read_binding, written
-from deployments.ensemble.document import node_document
+from deployments.ensemble.document import ensemble_document, ensemble_of, node_document
 from deployments.ensemble.manifest import allocation_manifest
 from deployments.ensemble.parts import addresses_of
 from deployments.rules.ports import PortBinding
@@ -75,8 +75,8 @@ def test_a_wrong_address_is_an_error_and_no_open_port(public: str) -> None:
 
 def test_it_goes_through_document_manifest_and_engine() -> None:
     ensemble = parse(json.dumps(of({"public": "127.0.0.1:5432"}))).required()
-    assert Ensemble.from_document(ensemble.document()) == ensemble
-    assert parse_document(ensemble.document()).required() == ensemble
+    assert ensemble_of(ensemble_document(ensemble)) == ensemble
+    assert parse_document(ensemble_document(ensemble)).required() == ensemble
     # Release 0.1 takes numbers alone here: it refuses the ensemble, where it would pass over a further member.
     assert node_document(ensemble.nodes["here"])["ports"][0]["public"] == "127.0.0.1:5432"
     port = {"public": 5432, "private": 5432, "protocol": "tcp", "address": "127.0.0.1"}

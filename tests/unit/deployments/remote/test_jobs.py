@@ -20,6 +20,7 @@ from deployments.bids.rules.signed import answer_read
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import jobs_left_alone
 from deployments.ensemble import parse_document
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.parts import part_of
 from deployments.entry.behaviors import sites as behaviors_remote
 from deployments.files.behaviors import allocation_results
@@ -475,7 +476,7 @@ def test_a_part_holds_what_belongs_to_its_nodes_alone() -> None:
     ensemble, _ = parse_or_refuse(root)
     part = part_of(ensemble, ["there"])
     assert (list(part.nodes), list(part.allocations), part.nodes["there"].peer) == (["there"], ["far"], "")
-    assert parse_document(part.document()).required() == part
+    assert parse_document(ensemble_document(part)).required() == part
 
 
 def test_work_of_other_sites_comes_after_the_queue_unless_it_ends_in_time(

@@ -51,7 +51,7 @@ def test_a_deadline_names_what_was_waited_for() -> None:
     assert too_late("Preparing", []) == "the deadline passed while Preparing"
 
 
-@pytest.mark.parametrize("cause", sorted({*map(str, Cause), "exited"} - {"completed", "stopped"}))
+@pytest.mark.parametrize("cause", sorted(set(Cause) - {"completed", "stopped"}))
 def test_every_cause_has_its_hint(cause: str) -> None:
     assert cause in CAUSES
     made = failure_line(subject="here.one", peer="box", deployment="d" * 64, cause=cause, exit_code=None)

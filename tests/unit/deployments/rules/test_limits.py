@@ -8,6 +8,7 @@ import pytest
 
 from deployments.bids.rules.request import needed
 from deployments.ensemble import parse, parse_document
+from deployments.ensemble.document import ensemble_document
 from deployments.rules.limits import ceiling, furthest_over
 from node.machine.rules.resources import Resources
 from tests.unit.deployments import world
@@ -61,5 +62,5 @@ def test_a_workload_with_a_limit_needs_no_disk_of_its_own(disk: dict, fault: str
     assert [problem.message for problem in parsed.errors] == ([fault] if fault else [])
     if not fault:
         # Other sites read it back from the form in which it is sent.
-        again = parse_document(parsed.required().document()).required()
+        again = parse_document(ensemble_document(parsed.required())).required()
         assert needed(again.allocations["one"].resources).disk_bytes == 0

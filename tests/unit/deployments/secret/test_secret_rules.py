@@ -13,6 +13,7 @@ from capabilities.key.rules.sealing import open_sealed, seal_for
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
 from deployments.ensemble import parse, parse_document
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.secrets import filled, named_in
 from deployments.logs.text import Piece
 from deployments.secret.rules.masking import Covers, shown, stand_ins
@@ -41,7 +42,7 @@ def test_an_ensemble_names_secrets_and_only_the_start_fills_them_in() -> None:
     assert named_in(params) == {"PASSWORD", "lab/vision/KEY", "REGISTRY"}
     assert Requested.of(found).later_features >= {"secrets"}
     # The stored document, and the one that travels, mean the same.
-    assert parse_document(found.document()).required() == found
+    assert parse_document(ensemble_document(found)).required() == found
     values = {"PASSWORD": b"$${s3}${secret:A}", "lab/vision/KEY": b"\x00\xff", "REGISTRY": b"r"}
     done = filled(params, values)
     assert done["environment"] == [

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.names import VOLUME
 from deployments.models import Allocation, Deployment
 from deployments.outside import OUTSIDE
@@ -128,7 +129,7 @@ def test_a_database_is_not_started_twice_on_one_volume() -> None:
     def submit(name: str, mode: str = "", by: Identity = owner) -> Deployment:
         ensemble = translate(text.format(mode), project="shop").ensemble
         assert ensemble is not None
-        return world.submit(node, by, ensemble.document(), name=name)
+        return world.submit(node, by, ensemble_document(ensemble), name=name)
 
     first = submit("shop")
     with pytest.raises(Refusal, match="its db writes to the same volume shop_rows") as fault:

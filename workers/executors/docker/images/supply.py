@@ -72,8 +72,8 @@ class Images:
 
     def _base(self, request: ExecutionRequest) -> Mapping[str, Any]:
         """Return the engine's document of an image on which a build rests."""
-        if found := self._allowed(request):
-            return found
+        if usable := self._allowed(request):
+            return usable
         self._make_own(request)
         with self._engine.errors("looking for the image"):
             return dict(self._engine.client().inspect_image(request.params["image"]))  # type: ignore[no-untyped-call]

@@ -47,7 +47,7 @@ KNOWN: Final = "work/steps"
 STEP: Final = re.compile(r"^ ---> ([0-9a-f]{12,64})$", re.MULTILINE)
 WATCH_S: Final = 1.0
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
-TOLD_S: Final = 0.7
+PROGRESS_EVERY_S: Final = 0.7
 # Options of a container that the commands of its build have, too.
 ALSO: Final = ("init", "dns", "dns_search", "dns_opt")
 
@@ -81,7 +81,7 @@ class Workbench:
     def tell(self, where: str, what: str) -> None:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
-        self._progress, self._tell_at = f"{BUILDING}: {where}", time.monotonic() + TOLD_S
+        self._progress, self._tell_at = f"{BUILDING}: {where}", time.monotonic() + PROGRESS_EVERY_S
         self._request.progress(self._progress)
 
     def config(self, image: str) -> Mapping[str, Any]:

@@ -159,13 +159,13 @@ class Trial:
 
     def _resolved(self, path: str) -> str:
         """Return the absolute path without the links on its way, as far as it exists."""
-        found, steps = "/", PurePosixPath(path).parts[1:]
+        resolved, steps = "/", PurePosixPath(path).parts[1:]
         for number, step in enumerate(steps):
-            facts = self._facts(posixpath.join(found, step))
+            facts = self._facts(posixpath.join(resolved, step))
             if facts is None:
-                return posixpath.join(found, *steps[number:])
-            found = posixpath.normpath(posixpath.join(found, facts["linkTarget"] or step))
-        return found
+                return posixpath.join(resolved, *steps[number:])
+            resolved = posixpath.normpath(posixpath.join(resolved, facts["linkTarget"] or step))
+        return resolved
 
     def _facts(self, path: str) -> dict[str, Any] | None:
         """Return `mode`, `size` and `linkTarget` of a file in the container; None if there is none."""
