@@ -255,7 +255,7 @@ def test_a_stop_ends_a_build(site: Site, uploaded: Callable[[str, str], str]) ->
         try:
             wait_for(lambda: "begun 42\n" in log(allocation), "the output while it builds")
         finally:
-            allocations_stop([allocation])
+            allocations_stop(Allocation.objects.filter(pk=allocation.pk), states.Desired.STOP, "asked for")
         assert not working.result()
     ended = Allocation.objects.get(pk=allocation.pk)
     assert (ended.status, ended.reason) == ("terminated", "stopped")
