@@ -14,7 +14,7 @@ from django.utils import timezone
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Share
+from deployments.models import Allocation, AllocationTombstone, Deployment, DeploymentEvent, Job, Part
 from deployments.removal import take_away
 from deployments.selectors import tombstones_visible_to, visible_to
 from tests.unit.deployments import world
@@ -56,7 +56,7 @@ def test_what_is_deleted_is_gone_and_leaves_a_tombstone(site: Site) -> None:
 
 def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site) -> None:
     ended = finished(site, site.alice)
-    share = Share.objects.create(
+    part = Part.objects.create(
         deployment=ended,
         site="did:key:zThere",
         epoch=1,
@@ -69,7 +69,7 @@ def test_what_another_site_is_still_to_be_told_to_stop_waits_for_that(site: Site
     late = timezone.now() - timedelta(seconds=NUMBERS.job_orphaned_s + 1)
     for values in ({"state": "ended"}, {"stop_asked_at": late}):
         with transaction.atomic():
-            Share.objects.filter(pk=share.pk).update(**values)
+            Part.objects.filter(pk=part.pk).update(**values)
             assert take_away(lambda key: None) == 1
             transaction.set_rollback(True)
 
