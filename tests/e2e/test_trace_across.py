@@ -97,7 +97,7 @@ def test_one_trace_has_the_work_of_both_sites_and_no_periodic_reports(pair: Pair
             assert (by_key[span.parent].name, by_key[span.parent].events) == (f"ask {span.name}", [transport])
         # A task may find nothing to do, and the list of a site's volumes is about no single deployment.
         if not span.name.startswith("workers.tasks.") and not span.name.endswith("/volume/list"):
-            assert span.members["dms.deployment"] == key, span
+            assert span.members.get("dms.deployment") == key, span
 
     def after_periodic_reports() -> int:
         """Return the size of the trace after three more reports, each of which begins a trace of its own."""
