@@ -332,7 +332,7 @@ def test_a_machine_whose_worker_was_killed_removes_what_was_placed_anew_before_i
     page = window.open(f"/deployments/{key}/")
     bed.cli("kill", machine.name)
     wait_for(lambda: elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1)
-    expect(page.locator("#timeline")).to_contain_text("redeploying there")
+    expect(page.locator("#timeline")).to_contain_text("placing there again")
     expect(page.locator("#allocations")).to_contain_text(free.name)
     fits(window)
     seen(window, "deployment-moved")
