@@ -1,5 +1,5 @@
-"""Old places of modules that the documentation of release 0.1 names: importing one gives the module at its new
-place."""
+"""Old places of modules that the documentation or a warning of an earlier release names: importing one gives the
+module at its new place."""
 
 from __future__ import annotations
 
@@ -34,18 +34,25 @@ MOVED: Final = {
     "capabilities.sealing": "capabilities.audit.rules",
     "capabilities.tokenform": "capabilities.token.rules.token_format",
     "capabilities.wallets": "capabilities.key.rules.wallet_signatures",
+    "deployments.allocation.api": "deployments.entry.api.allocations",
+    "deployments.allocation.behaviors": "deployments.entry.behaviors.allocations",
     "deployments.behaviors_allocation": "deployments.entry.behaviors.allocations",
     "deployments.behaviors_bids": "deployments.bids.behaviors",
     "deployments.behaviors_containers": "deployments.container.behaviors",
+    "deployments.bids.models": "deployments.models.bids",
     "deployments.confinement": "deployments.rules.confinement",
     "deployments.ensemble.load": "deployments.ensemble.text.load",
+    "deployments.exec.models": "deployments.models.exec",
     "deployments.exec_door": "deployments.exec.behaviors",
     "deployments.health": "deployments.allocation.rules.health",
     "deployments.models_bids": "deployments.models.bids",
     "deployments.models_exec": "deployments.models.exec",
     "deployments.models_shares": "deployments.models.remote",
+    "deployments.queue.rules.demand": "deployments.rules.demand",
     "deployments.queueing": "deployments.rules.demand",
     "deployments.recovery": "deployments.allocation.rules.recovery",
+    "deployments.remote.models": "deployments.models.remote",
+    "deployments.services.advance": "deployments.engine.advance",
     "deployments.services.bidding": "deployments.bids.services.bidding",
     "deployments.services.conversation": "deployments.remote.services.conversation",
     "deployments.services.lost_machines": "deployments.nodes.services.loss",

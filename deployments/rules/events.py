@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class EventKind(StrEnum):
-    """What a line of the timeline is about. Programs filter by these values."""
+    """The subject of a line on the timeline. Programs filter by these values."""
 
     STATUS = "status"
     NOTICE = "notice"

@@ -33,7 +33,7 @@ class AllocationStatus(StrEnum):
 
 
 class HealthState(StrEnum):
-    """What the health check of an allocation has shown."""
+    """The state that the health check of an allocation has shown."""
 
     NONE = ""  # it has no check
     STARTING = "starting"

@@ -1,4 +1,4 @@
-"""Python names that the documentation of release 0.1 gives import from where they were."""
+"""Python names that the documentation of earlier releases gives import from where they were."""
 
 from __future__ import annotations
 
