@@ -38,6 +38,7 @@ OWN_QUERIES = frozenset(
         "backup_archive",
         "login",
         "long_lists",
+        "moved_allocation",
         "pages_deployments",
         "pages_requests",
         "pages_sites",

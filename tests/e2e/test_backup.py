@@ -215,9 +215,15 @@ def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> N
 @pytest.mark.long
 def test_through_a_pipe_with_postgresql(tmp_path: Path) -> None:
     require("pg_dump")
+    require("docker")
     with postgres_cluster() as url, running_site({"DATABASE_URL": url}) as site:
         did = site.json("status")["did"]
         site.cli("user", "add", "kim")
+        # A deployment and its version refer to each other, so neither table can be restored first.
+        onboard_when_free(site)
+        ended = deploy(site, ensemble("sleep 600"))
+        shut_down(site, ended)
+        source = site.json("show", ended)["source"]
         file = tmp_path / "site.dmsbackup"
         site.cli("backup", str(file))
         site.cli("user", "add", "late")
@@ -227,6 +233,7 @@ def test_through_a_pipe_with_postgresql(tmp_path: Path) -> None:
         site.up()
         assert site.json("status")["did"] == did
         assert {one["name"] for one in site.json("user", "list")["items"]} == {"admin", "kim"}
+        assert site.json("show", ended)["source"] == source != ""
 
 
 def key_of(site: Site, deployment: str) -> str:

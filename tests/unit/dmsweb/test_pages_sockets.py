@@ -15,6 +15,7 @@ from dmsweb.asgi import application
 from dmsweb.sockets.live import PAGES
 from node.pages import live
 from tests.support.rows import instance_row
+from tests.unit.dmsweb.moved import move
 from tests.unit.dmsweb.sockets import PATIENCE_S, Socket
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -143,7 +144,7 @@ class Log:
         self.closed = threading.Event()
 
     def read(self, allocation_id, query, *, stopped=lambda: False, tell=None):
-        self.stream = query.stream
+        self.key, self.stream = allocation_id, query.stream
         try:
             yield from self.chunks
             while self.forever and not stopped():
@@ -177,6 +178,16 @@ async def test_a_log_is_followed_to_its_end(people, clients, monkeypatch):
     assert await communicator.connect()
     assert await everything(communicator) == ("one\nzwei ü\n\ufffd\n", "")
     assert source.stream == "stderr"
+
+
+async def test_the_id_in_the_address_of_a_log_means_the_instance_that_serves(people, clients, monkeypatch):
+    monkeypatch.setenv("DMS_NODE_ID", str(people.node.pk))
+    moved, source = await sync_to_async(move)(people), Log(b"one\n")
+    monkeypatch.setattr(OUTSIDE, "logs", source)
+    for name, row in ((moved.id, moved.new), (f"{moved.id}~1", moved.old)):
+        communicator = socket(clients["bob"], f"/ws/logs/{name}/")
+        assert await communicator.connect()
+        assert (await everything(communicator), source.key) == (("one\n", ""), row.pk)
 
 
 async def test_a_strangers_log_and_a_bad_stream_are_refused(people, clients, monkeypatch):
