@@ -32,7 +32,6 @@ from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
-from deployments.version.selectors import ensemble_in
 from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 
@@ -364,7 +363,7 @@ def launched(of: str = "") -> Q:
 
 def warnings_of(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
-    if len(ensemble_in(deployment.version_id).nodes) < 2:
+    if len(deployment.ensemble["V1"].get("nodes", ())) < 2:
         return []
     return apart_warnings(
         deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")

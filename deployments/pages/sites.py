@@ -95,7 +95,10 @@ class PartLine:
     @property
     def lost(self) -> bool:
         """Whether the site has been silent for so long that its part counts as lost."""
-        return self.part.lost_at is not None
+        return self.part.lost_at is not None and self.part.state not in (
+            Part.State.REVERTING,
+            Part.State.ENDED,
+        )
 
 
 @dataclass(frozen=True, slots=True)

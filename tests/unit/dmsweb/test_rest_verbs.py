@@ -66,7 +66,7 @@ def test_a_deployment_is_created_stopped_started_and_deleted(people: People) -> 
 @pytest.mark.parametrize("path", ["deployments/of-bob/restart/", "allocations/{}/restart/"])
 def test_an_allocation_is_restarted_by_either_address(people: People, path: str) -> None:
     deployment_advance(people.deploy().pk)
-    Deployment.objects.update(status="Running")
+    Deployment.objects.update(status="Running", running_at=timezone.now())
     Allocation.objects.update(status="running")
     assert Api(people.bob)("post", path.format(Allocation.objects.get().pk)).status_code == 200
     assert Allocation.objects.get().restart_why == "asked for by bob"

@@ -109,7 +109,10 @@ def test_each_instance_that_began_has_its_usage_and_its_tombstone(three: Three) 
     deployment_advance(deployment.pk)
     assert deployments_delete([deployment.pk], actor="") == take_away(lambda key: None) == 1
     stones = AllocationTombstone.objects.values_list("allocation_id", "node_name", "reason")
-    assert set(stones) == {(first.pk, first.node.name, "node_lost"), (second.pk, second.node.name, "stopped")}
+    assert set(stones) == {
+        (first.instance_id, first.node.name, "node_lost"),
+        (second.public_id, second.node.name, "stopped"),
+    }
 
 
 def test_a_volume_names_an_allocation_that_waits_for_a_new_place_once(three: Three) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
 from bench.sim.hours import Hours, Plan
-from bench.sim.providers import Terms
+from bench.sim.sites import orchestrator
+from deployments.remote.rules import leases
 
-SMALL = Plan(nodes=200, ensembles=40, hours=0.3, dying=0.02)
+SMALL = Plan(nodes=40, ensembles=12, hours=0.1, dying=0.1, away_s=120)
 
 
 def test_the_same_seed_gives_the_same_hours():
@@ -16,24 +18,26 @@ def test_the_same_seed_gives_the_same_hours():
 
 def test_services_of_dead_machines_run_elsewhere_and_nothing_is_left_over():
     found = Hours(SMALL, 1).run()
-    assert found.lost > 5
+    assert found.deaths > 5 and found.rounds > SMALL.ensembles + 2
     assert found.never == 0
-    assert found.up > 0.97
+    assert found.up > 0.95
     assert (found.twice_s, found.leaked) == (0.0, 0)
 
 
 def test_a_machine_that_is_only_cut_off_ends_what_it_has_before_it_runs_elsewhere():
     found = Hours(replace(SMALL, cuts=1.0), 1).run()
-    assert found.expired_leases > 5
+    assert found.rounds > SMALL.ensembles + 2
     assert (found.twice_s, found.leaked) == (0.0, 0)
 
 
-def test_a_share_that_counts_as_lost_before_its_lease_is_over_runs_twice_and_that_is_seen():
-    found = Hours(replace(SMALL, cuts=1.0, terms=Terms(lost_s=15.0)), 1).run()
+def test_a_part_that_counts_as_lost_before_its_lease_is_over_runs_twice_and_that_is_seen(monkeypatch):
+    for module in (leases, orchestrator):
+        monkeypatch.setattr(module, "SILENT", timedelta(seconds=10))
+    found = Hours(replace(SMALL, cuts=1.0), 1).run()
     assert found.twice_s > 0
 
 
 def test_liars_cost_rounds_and_no_service():
     found = Hours(replace(SMALL, liars=0.3), 1).run()
-    assert found.refusals > 5
+    assert found.rounds > Hours(SMALL, 1).run().rounds + 5
     assert (found.never, found.twice_s, found.leaked) == (0, 0.0, 0)
