@@ -297,7 +297,11 @@ def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) 
     if not name and len(rows) == 1:
         match = rows[0]
     if match and marked:
-        match = deployment.instances.filter(with_id(f"{match.public_id}~{number}")).first()
+        # Sites name an instance by its round, also their first one, whose key has none.
+        alike = deployment.instances.filter(instances_of(match.public_id))
+        match = next(
+            (row for row in alike if number in (str(row.round), row.instance_id.partition("~")[2])), None
+        )
     if match is None:
         refusal = not_found("allocation", name or "(none given)")
         refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")

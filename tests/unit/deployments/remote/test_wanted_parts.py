@@ -237,6 +237,12 @@ def test_a_later_instance_starts_after_the_end_of_the_one_that_it_replaces(site:
     assert list(site.report()) == [("one", 2)]
 
 
+def test_an_instance_that_has_moved_here_is_reached_by_its_round(site: Orchestrator) -> None:
+    site.run("one")
+    site.run("two", number=2)
+    assert jobs.instance_of(site.site, ID, 1, "m.two~2") == site.row("two", 2)
+
+
 def test_messages_reach_the_instance_whose_round_they_name(site: Orchestrator) -> None:
     site.run("one")
     site.hold("one", number=2)
