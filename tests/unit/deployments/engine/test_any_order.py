@@ -278,7 +278,9 @@ def _tell(step: Step) -> None:
         event(f"{role}: {before} -> {after}")
 
 
-@pytest.mark.parametrize("count", [50, pytest.param(1_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    "count", [50, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
+)
 def test_the_engine_keeps_its_rules_in_any_order(count: int) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(seed(20261227)(AnyOrder), settings=tried)
