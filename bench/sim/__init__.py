@@ -51,5 +51,5 @@ def _results(name: str, found: Outcome) -> list[Result]:
     return [
         Result(f"{name}-up", up, never_replaced, "% of the time", UP_BAR, up >= UP_BAR),
         Result(f"{name}-twice", found.twice_s, 0.0, "s", 0.0, found.twice_s == 0),
-        Result(f"{name}-leaked", found.leaked, 0.0, "reservations", 0.0, found.leaked == 0),
+        Result(f"{name}-leaked", found.leaked, 0.0, "instances", 0.0, found.leaked == 0),
     ]
