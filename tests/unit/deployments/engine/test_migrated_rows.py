@@ -18,7 +18,7 @@ from deployments.ensemble.document import ensemble_document
 from deployments.models import Allocation, Deployment, Part
 from deployments.remote.services.wanted import message_due
 from node.models import Node
-from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse
+from tests.unit.deployments.world import allocation, ended, make_node, make_owner, parse_or_refuse, submit
 
 BEFORE = ("deployments", "0046_weight")
 FAR = "did:key:z6MkFar"
@@ -286,8 +286,17 @@ def earlier_tables() -> Iterator[Apps]:
 def test_the_engine_goes_on_from_every_state_of_the_earlier_release(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)
+    launched = submit(here, owner, TREE).pk
+    deployment_advance(launched)
     with earlier_tables() as tables:
-        begun = {case.__name__: case(Earlier(tables, case.__name__, owner.pk, here, far)) for case in CASES}
+        # The way back keeps what the earlier tables can hold.
+        back = tables.get_model("deployments", "Deployment").objects.get()
+        assert set(back.ensemble["V1"]["allocations"]) == {"a", "b"} and back.source
+        assert [row.start_wanted for row in back.allocations.all()] == [True, True]
+        begun = {
+            case.__name__: case(Earlier(tables, f"{number:08}", owner.pk, here, far))
+            for number, case in enumerate(CASES)
+        }
         for steps in begun.values():
             next(steps)
     for name, steps in begun.items():
