@@ -103,7 +103,8 @@ class Network(World):
     def started(self, deployment: Deployment, instance: Instance) -> None:
         for node, other, one in self.executions():
             if one.name == instance.name:
-                kept = node.works or (node is not node.site.nodes[0] and one.fenced) or node.site is self.home
+                # The exception of docs/across.md: a provider has not yet given up a node that it cannot reach.
+                kept = node.works or node.site is self.home or (one.fenced and not one.live)
                 ended = self.home.deployments[other.rows.id].rows.ended
                 self.overlaps.append(Overlap(other, one, deployment, kept, ended))
 
