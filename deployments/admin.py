@@ -1,4 +1,4 @@
-"""The admin pages of deployments, allocations, bids, parts and jobs. They change things only by invoking behaviors."""
+"""The admin pages of deployments and allocations. They change things only by invoking behaviors."""
 
 from __future__ import annotations
 
@@ -22,13 +22,9 @@ from deployments.models import (
     AllocationSample,
     AllocationSecrets,
     AllocationTombstone,
-    Bid,
-    BidRequest,
     Deployment,
     DeploymentEvent,
     ExecSession,
-    Job,
-    Part,
     PriceLimit,
     QueueGroup,
     Quota,
@@ -45,6 +41,7 @@ from deployments.pages.quota import SET as SET_QUOTA
 from deployments.pages.quota import quota_page
 from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
+from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
 from deployments.views import (
     DELETE,
@@ -403,55 +400,3 @@ class AllocationAttemptAdmin(ReadOnlyAdmin):
     list_display = ["allocation", "number", "why", "started_at", "ended_at", "cause", "exit_code"]
     list_filter = ["cause"]
     search_fields = ["allocation__id", "execution_id"]
-
-
-@admin.register(BidRequest)
-class BidRequestAdmin(ReadOnlyAdmin):
-    """Bid requests, sent and received."""
-
-    list_display = ["__str__", "deployment", "site", "round", "created_at", "closed_at"]
-    list_select_related = ["deployment"]
-    search_fields = ["ensemble_id", "site"]
-
-
-@admin.register(Bid)
-class BidAdmin(ReadOnlyAdmin):
-    """Bids and refusals of nodes."""
-
-    list_display = ["node", "ensemble_node", "verdict_shown", "cost", "request", "created_at"]
-    list_filter = ["verdict"]
-    list_select_related = ["node", "request__deployment"]
-
-    @admin.display(description="verdict", ordering="verdict")
-    def verdict_shown(self, row: Bid) -> SafeString:
-        """The verdict in its colour."""
-        return state_mark(row.verdict)
-
-
-@admin.register(Part)
-class PartAdmin(ReadOnlyAdmin):
-    """The parts of this site's deployments that other sites run."""
-
-    list_display = [
-        "deployment",
-        "site",
-        "state",
-        "generation",
-        "observed_generation",
-        "heard_at",
-        "tries",
-        "trouble",
-    ]
-    list_filter = ["state"]
-    list_select_related = ["deployment"]
-    search_fields = ["deployment__id", "site"]
-
-
-@admin.register(Job)
-class JobAdmin(ReadOnlyAdmin):
-    """Jobs: the parts of other sites' deployments that this site runs."""
-
-    list_display = ["deployment", "site", "epoch", "confirmed_at", "over", "tries", "trouble"]
-    list_filter = ["over"]
-    list_select_related = ["deployment"]
-    search_fields = ["deployment__id", "site"]

@@ -1,0 +1,112 @@
+"""The behaviors that delete ended deployments."""
+
+from __future__ import annotations
+
+from pydantic import AliasChoices, Field
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.times import point
+from deployments.models import Deployment
+from deployments.removal import deployments_delete
+from deployments.rules import states
+from deployments.selectors import (
+    deployment_get,
+    visible_to,
+)
+from deployments.volume.unnamed import going_with
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message
+
+SHOWN = 1_000
+
+
+class DeleteRequest(Message):
+    """A deployment, by id or name. The original calls the member `orchestrator_id`."""
+
+    id: str = Field(alias="ID", validation_alias=AliasChoices("ID", "orchestrator_id"))
+
+
+class DeleteResponse(Message):
+    """`OK` means that nobody sees the deployment any more; its rows and files are removed in the background."""
+
+    ok: bool = Field(alias="OK")
+    id: str = Field(alias="ID")
+    volumes: list[str] = Field(
+        default_factory=list, alias="Volumes", description="The unnamed volumes that go with it."
+    )
+    error: str = Field("", alias="Error")
+
+
+class PruneRequest(Message):
+    """The ended deployments to delete: those that ended before a time, or all of them."""
+
+    before: str = Field(
+        "",
+        alias="Before",
+        description="Only those that ended before this time: how long ago (7d, 36h), a day, or RFC 3339.",
+    )
+    all: bool = Field(False, alias="All", description="Delete all that have ended.")
+    all_owners: bool = Field(
+        False,
+        alias="AllOwners",
+        description="Also those of other people; only roots of the node may ask for this.",
+    )
+    dry_run: bool = Field(False, alias="DryRun", description="List them without deleting any.")
+
+
+class PruneResponse(Message):
+    """The ids of at most 1000 deleted deployments, and the number of all; with DryRun, of those to be deleted."""
+
+    ok: bool = Field(True, alias="OK")
+    deployments: list[str] = Field(alias="Deployments")
+    total: int = Field(alias="Total")
+    volumes: list[str] = Field(
+        default_factory=list,
+        alias="Volumes",
+        description="The unnamed volumes that go with them, at most 1000.",
+    )
+    error: str = Field("", alias="Error")
+
+
+@behavior("/dms/node/deployment/delete", request=DeleteRequest, response=DeleteResponse, changes=True)
+def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
+    """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    volumes = going_with(Deployment.objects.filter(pk=deployment.pk))
+    if not deployments_delete([deployment.pk], actor=call.invoker.did):
+        deployment.refresh_from_db(fields=["status"])
+        raise Refusal(
+            "deployment_not_ended",
+            f"{deployment.name} is {deployment.status}: only a Completed or Failed deployment can be deleted",
+            status=409,
+            hint=f"{DMS} shutdown {deployment.pk[:8]} ends it",
+        )
+    return DeleteResponse(ok=True, id=deployment.pk, volumes=volumes)
+
+
+@behavior("/dms/node/deployment/prune", request=PruneRequest, response=PruneResponse, changes=True)
+def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
+    """Delete the deployments that ended before a time, or all that have ended; a tombstone of each allocation stays."""
+    if bool(request.before) == request.all:
+        raise Refusal(
+            "invalid_request",
+            "Before and All exclude each other" if request.all else "give Before or All",
+            hint="Before 7d deletes the deployments that ended more than seven days ago",
+        )
+    if request.all_owners and not call.is_root:
+        raise Refusal(
+            "not_authorized",
+            "AllOwners: only a root of the node may delete deployments of other people",
+            status=403,
+            hint="leave AllOwners out to delete your own",
+        )
+    rows = visible_to(call.invoker).filter(status__in=states.TERMINAL)
+    if not request.all_owners:
+        rows = rows.filter(owner=call.invoker)
+    if request.before:
+        rows = rows.filter(completed_at__lt=point("Before", request.before, call.now))
+    keys = list(rows.order_by("completed_at", "pk").values_list("pk", flat=True))
+    volumes = going_with(rows)[:SHOWN]
+    total = len(keys) if request.dry_run else deployments_delete(keys, actor=call.invoker.did)
+    return PruneResponse(deployments=keys[:SHOWN], total=total, volumes=volumes)
