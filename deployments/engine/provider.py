@@ -40,14 +40,17 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
         deployment, job = _known(invoker, asked)
         if deployment is not None and job is not None and asked.generation <= job.generation:
             return deployment
-        had = _take_wishes(invoker, deployment, asked, now) if deployment else set()
+        # A job that this site deletes counts as gone, although a worker has yet to take its rows away.
+        had: set[tuple[str, int]] = set()
+        if deployment is not None and not deployment.delete_wanted:
+            had = _take_wishes(invoker, deployment, asked, now)
         rounds: dict[int, list[WantedInstance]] = {}
         for one in asked.instances:
             if one.desired is Desired.HOLD and one.key not in had:
                 rounds.setdefault(one.round, []).append(one)
         for number in sorted(rounds):
             deployment = admission.admit(invoker, deployment, asked, ensemble, number, rounds[number], now)
-        if deployment is None:
+        if deployment is None or deployment.delete_wanted:
             raise jobs.not_found(asked.ensemble_id)
         Job.objects.filter(pk=deployment.pk).update(
             epoch=asked.epoch, generation=asked.generation, over=False
@@ -192,7 +195,7 @@ def _again(
     for row in rows:
         if row.status not in ALLOCATION_TERMINAL and row.execution_id:
             instances.again(deployment, row, f"asked for by {invoker}", now)
-    ended = [row for row in rows if row.status in ALLOCATION_TERMINAL and not deployment.delete_wanted]
+    ended = [row for row in rows if row.status in ALLOCATION_TERMINAL]
     if not ended:
         return
     admission.go_on(deployment, asked, now)

@@ -11,6 +11,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from deployments import removal
 from deployments.allocation.services.kept import containers_kept
 from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine import provider
@@ -321,3 +322,15 @@ def test_a_kept_container_goes_when_its_instance_is_left_out(site: Orchestrator)
     site.wishes = {}
     site.send()
     assert (containers_kept().count(), site.job.status) == (0, states.COMPLETED)
+
+
+def test_a_job_that_is_being_deleted_is_not_there_to_start_again(site: Orchestrator) -> None:
+    site.run("one")
+    site.stop("one")
+    removal.deployments_delete([ID], actor="")
+    with pytest.raises(Refusal) as refused:
+        site.start("one")
+    assert refused.value.code == "not_found"
+    del site.wishes["one", 1]
+    site.run("one", number=2)
+    assert runs(site.row("one", 2))
