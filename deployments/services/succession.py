@@ -23,7 +23,7 @@ SUCCESSOR: Final = "successor"
 
 
 def namesakes(owner: Identity, name: str) -> QuerySet[Deployment]:
-    """Return what `--replace` replaces, the newest first. One that is being stopped counts: it still holds room."""
+    """Return what a replacement replaces, newest first. One that is being stopped counts: it still holds room."""
     rows = Deployment.objects.filter(owner=owner, name=name, site="", status__in=states.UNFINISHED)
     return rows.order_by("-created_at")
 

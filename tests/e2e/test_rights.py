@@ -50,6 +50,7 @@ def test_deploy_show_and_the_list_say_that_it_is_public(site: Site, deployment: 
     try:
         said = "public: everybody can open port 80"
         assert said in deployed.stderr
+        reached(site, second, "Running")  # it takes the publication over when the former version has ended
         assert said in site.cli("show", second).stdout
         assert site.cli("get", "deployments", "--search", "ticks").stdout.count("everybody") == 1
     finally:

@@ -16,8 +16,7 @@ from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
 from tests.integration.docker_rig import Rig
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
-from workers.executors.docker import executor
-from workers.executors.docker.images import checks, marks, stock
+from workers.executors.docker.images import checks, marks, stock, supply
 from workers.executors.docker.images.base import REFERENCE
 
 LOGIN = {"username": "user", "password": "secret"}
@@ -234,7 +233,7 @@ def test_a_name_that_moves_after_its_check_starts_nothing(
         pull(rig, private, pull_policy="always")
         return found
 
-    monkeypatch.setattr(executor, "ready", ready_and_moved)
+    monkeypatch.setattr(supply, "ready", ready_and_moved)
     with pytest.raises(ExecutorError, match="changed during the start") as refused:
         rig.start(params={"image": private, "cmd": []}, owner_did=STRANGER)
     assert refused.value.transient and len(rig.docker.executions(rig.node)) == 1

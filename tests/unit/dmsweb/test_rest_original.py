@@ -122,7 +122,7 @@ def test_a_guest_is_not_started_without_what_its_request_gives_it() -> None:
 @pytest.mark.parametrize(
     ("path", "payload", "place", "hint"),
     [
-        ("deployment/status", {"ID": "x", "X": 1}, "X", "known members: ID, IncludeUsage"),
+        ("deployment/status", {"ID": "x", "X": 1}, "X", "known members: ID, IncludePlan, IncludeUsage"),
         (
             "container/start",
             {"ports": [{"Private": 1, "X": 1}]},

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -11,8 +12,9 @@ from django.utils import timezone
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from capabilities.models import AuditEntry, Identity
+from capabilities.models import Anchor, AuditEntry, Identity
 from capabilities.rules.refusal import Refusal
+from capabilities.selectors import CONTEXT
 from capabilities.services import identity_for_user
 from deployments.allocation.services.lifecycle import allocation_prepared
 from deployments.engine import advance
@@ -277,8 +279,17 @@ def test_a_replacement_on_a_site_of_an_earlier_release_is_stop_first(
 ) -> None:
     tree = world.ensemble({"web": sized(1)})
     run_to_rest(world.submit(node, alice, tree))
-    peer = peer_learn(Other().record(), Peer.Via.JOINED)
+    other = Other()
+    peer = peer_learn(other.record(), Peer.Via.JOINED)
     Peer.objects.update(version=release)
+    token = other.token(node.identity.did, "/dms/deployment")
+    Anchor.objects.create(
+        context=CONTEXT,
+        kind=Anchor.Kind.PROVIDE,
+        key=token.key,
+        token=token.document(),
+        expires_at=timezone.now() + timedelta(hours=1),
+    )
     trial = plan(owner=alice, node=node, ensemble=tree, replace_same=True, own_site=True).trial
     elsewhere = replace(trial, providers={"here": Node(site=peer.did, name="there")})
     reasons = {one.action: one.reason for one in launch_of(elsewhere, timezone.now())}
