@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -18,6 +17,7 @@ from deployments.remote.services import reports
 from deployments.remote.services.grants import ensemble_grant
 from deployments.rules.paths import ensemble_path
 from deployments.tracing import following
+from node.logger.rules.context import bind
 from node.models import Peer
 from node.peers.rules.delivery import Unreachable
 from node.peers.services.sending import Answer, Ask, ask, ask_many, of_peer
@@ -75,7 +75,8 @@ def report_send(deployment_id: str) -> bool:
     try:
         to, report = of_peer(sending.receiver()), sending.report
         # A report that only renews the lease is no part of the deployment's trace.
-        with nullcontext() if report.digest == report.job.digest else following("report", deployment_id):
+        renewal = report.digest == report.job.digest
+        with bind(deployment=deployment_id) if renewal else following("report", deployment_id):
             answer = ask(
                 to, sending.behavior, report.state.wire(), timeout_s=NUMBERS.part_ask_timeout_s, rounds=1
             )
