@@ -330,11 +330,13 @@ def deployment_started(
     """Start an ended deployment again, or ended allocations of a running one, with their volumes, names and ports."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     rows = [allocation_of(deployment, name) for name in request.allocation_names]
-    by = {"actor": call.invoker.did, "name": call.invoker.name}
+    actor, name = call.invoker.did, call.invoker.name
     if deployment.status in states.TERMINAL:
         demand_agreement_again(call.invoker, deployment, agreed=request.agreed)
         keys = [row.pk for row in rows]
-        started = deployment_start(deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, **by)
+        started = deployment_start(
+            deployment.pk, keys, now=call.now, deadline_s=request.deadline_s, actor=actor, name=name
+        )
         return messages.DeploymentStartResponse(id=deployment.pk, started=started)
     ended = [
         row
@@ -342,7 +344,7 @@ def deployment_started(
         if row.startable
     ]
     for row in ended:
-        allocation_start_ask(row, **by)
+        allocation_start_ask(row, actor=actor, name=name)
     return messages.DeploymentStartResponse(
         id=deployment.pk, started=sorted(map(str, ended)), unreached=silent_places(ended) or None
     )

@@ -265,6 +265,7 @@ class Numbers(BidNumbers):
     # its start, its next attempt counts as up only after the second time.
     allocation_up_s: float = 2.0
     allocation_up_again_s: float = 10.0
+    update_early_ends_max: int = 2
 
     # Defaults and limits of health checks.
     health_interval_s: float = 30.0

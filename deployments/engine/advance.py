@@ -15,9 +15,9 @@ from django.utils import timezone
 from capabilities.paging import under
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
-from deployments.engine.facts import Bidding, Waiting, Won
+from deployments.engine.facts import Bidding, Facts, Waiting, Won
 from deployments.engine.observe import observe
-from deployments.engine.plan import OnAllocations
+from deployments.engine.plan import GoBack, OnAllocations
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.models import Deployment
 from deployments.rules import states
@@ -34,13 +34,13 @@ def deployment_advance(deployment_id: str, *, has_room: bool = False) -> str:
 
     `has_room`: a node of this site has room for it now, so it asks for bids without waiting for its next round.
     """
-    placing = Deployment.objects.filter(pk=deployment_id, status__in=states.PLACING, site="")
+    placing = Deployment.objects.filter(pk=deployment_id, status__in=states.PLACING, site="", update=None)
     if not placing.exists():
         with transaction.atomic():
             if (deployment := locked(deployment_id)) is None:
                 return ""
-            _steps(deployment, Bidder(deployment), Waiting())
-        if not _needs_bids(deployment):
+            facts = _steps(deployment, Bidder(deployment), Waiting())
+        if not _needs_bids(facts):
             return deployment.status
     # Measuring the machine may take a second, and with SQLite a transaction makes all writers wait.
     usage = OUTSIDE.probe.usage() if OUTSIDE.probe is not None else None
@@ -65,16 +65,17 @@ def advance_without_bids(deployment: Deployment) -> None:
 
     Raise Refusal if a node has no room for what is to start again.
     """
-    _steps(deployment, Bidder(deployment), Waiting())
-    if _needs_bids(deployment):
+    if _needs_bids(_steps(deployment, Bidder(deployment), Waiting())):
         wake(ADVANCE, deployment.pk, queue="orchestrator")
 
 
-def _needs_bids(deployment: Deployment) -> bool:
-    return deployment.status in states.PLACING and not deployment.site
+def _needs_bids(facts: Facts) -> bool:
+    placing = facts.status in states.PLACING and facts.job is None
+    return placing and (facts.update is None or bool(facts.missing))
 
 
-def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> None:
+def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
+    """Take steps until the deployment has to wait; return its facts then."""
     if deployment.unreconciled:
         deployment.unreconciled = False
         Deployment.objects.filter(pk=deployment.pk).update(unreconciled=False)
@@ -83,12 +84,14 @@ def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> None:
         now = timezone.now()
         plan = reconcile(facts or observe(deployment, now, bidding), now)
         if plan.empty:
-            return
+            break
         bidding = apply(deployment, plan, bidder, now) or (bidding if bidding == Waiting() else None)
         # Bids change no instance and no part, so the commit of the winners needs no new look at them.
         only_won = isinstance(bidding, Won) and len(plan.actions) == 1
         facts = replace(plan.expected, bidding=bidding, round=deployment.attempt) if only_won else None
         learned = any(isinstance(action, OnAllocations) for action in plan.actions) and bidding != Waiting()
-        # Unless bids have brought news, the plan knows the next facts, and the rows need not be read again.
+        learned = learned or any(isinstance(action, GoBack) for action in plan.actions)
+        # Unless bids or another version have brought news, the plan knows the next facts without another query.
         if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:
-            return
+            break
+    return plan.expected

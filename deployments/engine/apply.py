@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.lifecycle import allocations_stop, allocations_write_off, ask_start
 from deployments.allocation.services.uptime import settle_soon
-from deployments.engine import instances
+from deployments.engine import instances, updates
 from deployments.engine import plan as actions
 from deployments.engine.bidding import Bidder
 from deployments.engine.effects import wish_of
@@ -70,6 +70,10 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             queue.enter(deployment, list(action.lines), most_s=action.most_s)
         case actions.Explain() if not facts.launching and action.reason != facts.reason:
             record(deployment, EventKind.RECOVERY, action.reason)
+        case actions.OnUpdate():
+            updates.turn(deployment, action, now)
+        case actions.Widen():
+            updates.widen(deployment, action.reason, now)
         case actions.StopPredecessors():
             _stop_predecessors(deployment, facts, action.reason, now)
         case actions.Fail():
@@ -100,6 +104,10 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
             return
         case actions.Prepare():
             instances.prepare(rows)
+        case actions.RunBeside():
+            instances.run_beside(deployment, rows)
+            instances.give_addresses(deployment, rows)
+            record(deployment, EventKind.UPDATE, f"starting {action.subject} beside what it replaces"[:1000])
         case actions.SwitchOver():
             instances.switch_over(
                 deployment, rows, replacing=not all(one.current for one in action.instances)
@@ -110,7 +118,10 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
-            record(deployment, EventKind.RECOVERY, f"{action.reason}: retiring {action.subject}"[:1000])
+            kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
+            record(deployment, kind, f"{action.reason}: retiring {action.subject}"[:1000])
+            if isinstance(action, actions.Drop):
+                rows.update(current=False)
             allocations_stop(rows, Desired.RETIRE, action.reason)
         case actions.Discard():
             release(action.keys)

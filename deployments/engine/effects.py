@@ -33,11 +33,28 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
             return replace(facts, reason=action.reason, reasons=action.lines, bidding=Waiting())
         case plan.Enqueue():
             return replace(facts, queued=True, reason=action.reason, reasons=action.lines, bidding=Waiting())
+        case plan.OnUpdate() | plan.Widen():
+            return _on_update(facts, action, now)
         case plan.StopPredecessors():
             return replace(
                 facts, predecessors=tuple(replace(one, stopping=True) for one in facts.predecessors)
             )
     return facts
+
+
+def _on_update(facts: Facts, action: plan.OnUpdate | plan.Widen, now: datetime) -> Facts:
+    assert facts.update is not None
+    update = replace(facts.update, changed_at=now)
+    if isinstance(action, plan.Conclude):
+        return replace(facts, update=None)
+    if isinstance(action, plan.Widen):
+        return replace(facts, update=replace(update, anywhere=True), bidding=None)
+    update = replace(update, state=action.state, reason=action.reason)
+    if isinstance(action, plan.Pause):
+        return replace(facts, update=update)
+    # The next step finds out what is missing, when it has read the order of that version.
+    back = replace(update, other=facts.version, anywhere=False)
+    return replace(facts, version=update.other, update=back, bidding=Waiting())
 
 
 def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Facts:
@@ -62,9 +79,12 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
     match action:
         case plan.Prepare():
             return replace(one, desired=Desired.STANDBY)
-        case plan.SwitchOver():
-            attempt = one.attempt if one.site else max(one.attempt, facts.current.get(one.name, one).attempt)
-            return replace(one, desired=Desired.RUN, current=True, attempt=attempt)
+        case plan.SwitchOver() | plan.RunBeside():
+            counted = one.site or one.begun
+            attempt = one.attempt if counted else max(one.attempt, facts.current.get(one.name, one).attempt)
+            return replace(
+                one, desired=Desired.RUN, current=isinstance(action, plan.SwitchOver), attempt=attempt
+            )
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():
@@ -75,6 +95,7 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
             return replace(again, begun=True, attempt=one.attempt + 1)
         case plan.Stop() | plan.Retire():
             one = replace(one, desired=Desired.STOP if isinstance(action, plan.Stop) else Desired.RETIRE)
+            one = replace(one, current=one.current and not isinstance(action, plan.Drop))
             nothing_runs = one.live and not one.site and not one.begun
             return (
                 replace(one, status=AllocationStatus.TERMINATED, cause=Cause.STOPPED) if nothing_runs else one
@@ -109,7 +130,7 @@ def wish_of(action: plan.OnInstances) -> Desired:
     """Return what the action asks of the sites of its instances; STOP if it asks them to begin nothing."""
     if isinstance(action, plan.Prepare):
         return Desired.STANDBY
-    return Desired.RUN if isinstance(action, plan.SwitchOver | plan.Resume) else Desired.STOP
+    return Desired.RUN if isinstance(action, plan.SwitchOver | plan.RunBeside | plan.Resume) else Desired.STOP
 
 
 def _with_parts(facts: Facts, parts: Iterable[Part]) -> Facts:

@@ -12,17 +12,20 @@ from functools import cached_property
 from uuid import UUID
 
 from deployments.allocation.rules.health import Unwaited, ready
+from deployments.ensemble.model import UpdateSpec
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
+    GOING_BACK,
     WANTED,
     AllocationStatus,
     Desired,
     HealthState,
     PartState,
     Status,
+    UpdateState,
 )
-from deployments.rules.versions import Wanted
+from deployments.rules.versions import Wanted, canaries
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +55,10 @@ class Instance:
     redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
     fenced: bool = False  # a node of this site ends it when it is cut off
     current: bool = True  # the allocation's id means this instance
+    in_way: tuple[
+        str, ...
+    ] = ()  # its node needs the end of the outdated instances of these allocations first
+    gap: str = ""  # why
 
     desired: Desired
     desired_attempt: int = 0  # above `attempt`: it is to start again
@@ -62,6 +69,7 @@ class Instance:
     attempt: int = 0
     begun: bool = False  # its node was asked for an attempt
     prepared: bool = False
+    up_at: datetime | None = None
     health: str = HealthState.NONE
     health_detail: str = ""
     early_ends: int = 0
@@ -97,6 +105,17 @@ class Instance:
     def new(self) -> bool:
         """Whether it has yet to be told to run."""
         return self.desired in (Desired.HOLD, Desired.STANDBY)
+
+    @property
+    def beside(self) -> bool:
+        """Whether it runs beside the instance that it is to replace."""
+        return self.desired is Desired.RUN and not self.current
+
+    @property
+    def up(self) -> bool:
+        """Whether it has shown that it works: it is healthy, has run for some moments, or has completed."""
+        running = self.status is AllocationStatus.RUNNING and self.up_at is not None and self.ready
+        return running or self.status is AllocationStatus.COMPLETED
 
     @property
     def retired(self) -> bool:
@@ -151,6 +170,27 @@ class Predecessor:
 
     def __str__(self) -> str:
         return f"{self.name} ({self.id[:8]})"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Update:
+    """The update that is under way."""
+
+    number: int  # of its version
+    previous: int
+    other: Mapping[str, Wanted]  # that one of both versions which is not the wanted one
+    state: UpdateState = UpdateState.ROLLING
+    round: int  # the instances of later rounds are on trial
+    canary: int = 0
+    anywhere: bool = False
+    patience_s: float
+    changed_at: datetime
+    reason: str = ""
+
+    @property
+    def back(self) -> bool:
+        """Whether it goes back."""
+        return self.state in GOING_BACK
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,6 +252,7 @@ class Facts:
     parts: Mapping[str, Part] = field(default_factory=dict)  # by site
     job: Job | None = None  # only at a provider
     predecessors: tuple[Predecessor, ...] = ()
+    update: Update | None = None
 
     status: Status = Status.PREPARING
     reason: str = ""
@@ -265,7 +306,41 @@ class Facts:
             for one in self.instances
             if not one.retired and (one.desired is Desired.STOP or not self.outdated(one))
         }
-        return tuple(name for name in self.version if name not in placed)
+        return tuple(name for name in self.version if name not in placed and name not in self.held_back)
+
+    @property
+    def pausing(self) -> bool:
+        """Whether an update waits for somebody's decision, or will after its canaries."""
+        update = self.update
+        return (
+            update is not None
+            and not update.back
+            and (update.canary > 0 or update.state is UpdateState.HALTED)
+        )
+
+    @cached_property
+    def held_back(self) -> frozenset[str]:
+        """The allocations whose turn an update puts off: beyond its canaries, or all once it has halted."""
+        update = self.update
+        if update is None or not self.pausing:
+            return frozenset()
+        first = (
+            () if update.state is UpdateState.HALTED else canaries(update.other, self.version, update.canary)
+        )
+        gone = {name for name, one in self.current.items() if one.retired}
+        return frozenset(self.version.keys() - gone - set(first))
+
+    @cached_property
+    def on_trial(self) -> tuple[Instance, ...]:
+        """The instances that have to get ready for the update to succeed."""
+        if (update := self.update) is None:
+            return ()
+        later = (one for one in self.instances if one.round > update.round and one.desired in WANTED)
+        return tuple(one for one in later if not self.outdated(one))
+
+    def policy(self, name: str) -> UpdateSpec:
+        """Return how the instances of an allocation are replaced now."""
+        return self.version[name].policy(back=self.update is not None and self.update.back)
 
     @cached_property
     def unprepared(self) -> frozenset[str]:

@@ -34,16 +34,30 @@ def prepare(rows: QuerySet[Allocation]) -> None:
         wake(START, key, queue=node_queue(node_id))
 
 
+def run_beside(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
+    """Let instances run, while those that they replace go on serving."""
+    _succeed(deployment, rows)
+    rows.update(desired=Desired.RUN)
+
+
 def switch_over(deployment: Deployment, rows: QuerySet[Allocation], *, replacing: bool) -> None:
-    """Let instances run. `replacing`: some take the place of others, whose count of attempts they continue."""
-    for row in rows.filter(current=False).select_related("node").defer("spec") if replacing else ():
-        before = deployment.allocations.filter(name=row.name).only("attempt").first()
-        if before is not None:
-            Allocation.objects.filter(pk=before.pk).update(current=False, desired=Desired.RETIRE)
-            # Another site counts by itself, and its report of an end with a lower number would be ignored.
-            attempt = row.attempt if row.node.site else max(row.attempt, before.attempt)
-            Allocation.objects.filter(pk=row.pk).update(replaces=before, attempt=attempt)
+    """Let instances run and serve. `replacing`: some take the place of others."""
+    if replacing:
+        before = Allocation.objects.filter(pk__in=_succeed(deployment, rows))
+        before.update(current=False, desired=Desired.RETIRE)
     rows.update(desired=Desired.RUN, current=True)
+
+
+def _succeed(deployment: Deployment, rows: QuerySet[Allocation]) -> list[str]:
+    """Note which instances these replace, and continue their count of attempts; return their keys."""
+    keys = []
+    for row in rows.filter(current=False).select_related("node").defer("spec"):
+        if before := deployment.allocations.filter(name=row.name).only("attempt").first():
+            keys.append(before.pk)
+            # Another site counts by itself, and its report of an end with a lower number would be ignored.
+            attempt = row.attempt if row.node.site or row.execution_id else max(row.attempt, before.attempt)
+            Allocation.objects.filter(pk=row.pk).update(replaces=before, attempt=attempt)
+    return keys
 
 
 def give_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
@@ -51,7 +65,7 @@ def give_addresses(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
     ensemble = ensemble_in(deployment.version_id)
     # Instances on one node find each other by name; those on several need each other's addresses.
     if len(ensemble.nodes) > 1 and deployment.allocations.order_by().values("node").distinct().count() > 1:
-        give_environment(rows.filter(node__site=""), environment_of(deployment))
+        give_environment(rows.filter(node__site="", execution_id=""), environment_of(deployment))
     if Node.known.count() > 1:
         note_left_behind(
             deployment, ensemble, {row.ensemble_node: row.node for row in rows.select_related("node")}

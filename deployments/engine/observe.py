@@ -20,6 +20,7 @@ from deployments.allocation.rules.health import UNREADY, Unwaited
 from deployments.allocation.services.health import unwaited
 from deployments.allocation.services.uptime import trouble_of
 from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Open, Part, Predecessor, Trouble
+from deployments.engine.updates import update_of
 from deployments.models import Deployment
 from deployments.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
@@ -52,7 +53,7 @@ MACHINE: Final = (
 COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
-    "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code",
+    "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at", "in_way", "gap",
 )  # fmt: skip
 
 
@@ -72,6 +73,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         parts=parts,
         job=_job(deployment) if deployment.site else None,
         predecessors=predecessors_of(deployment),
+        update=update_of(deployment),
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -134,6 +136,8 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             redeploy=wanted is not None and wanted.redeploy,
             fenced=wanted is not None and wanted.fenced,
             current=row.current,
+            in_way=tuple(row.in_way),
+            gap=row.gap,
             desired=Desired(row.desired),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
@@ -142,6 +146,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             attempt=row.attempt,
             begun=bool(row.execution_id),
             prepared=row.prepared_at is not None,
+            up_at=row.up_at,
             health=row.health,
             health_detail=row.health_detail,
             early_ends=row.early_ends,

@@ -9,6 +9,7 @@ from typing import ClassVar
 from deployments.engine.facts import Facts, Instance, Machine
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
+from deployments.rules.states import UpdateState
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,12 @@ class Prepare(OnInstances):
     verb = "prepare"
 
 
+class RunBeside(OnInstances):
+    """Let them run beside the instances before them, which go on serving."""
+
+    verb = "try"
+
+
 class SwitchOver(OnInstances):
     """Let them run, and take the place of the instances before them."""
 
@@ -78,6 +85,12 @@ class Retire(OnInstances):
     """Stop them for good. An allocation without another instance is then missing, and is placed."""
 
     verb = "retire"
+
+
+class Drop(Retire):
+    """Retire them, and take their allocations off the deployment."""
+
+    verb = "remove"
 
 
 class Discard(OnInstances):
@@ -171,6 +184,39 @@ class StopPredecessors(Action):
     """Stop the deployments that this one replaces."""
 
     verb = "stop the former version"
+
+
+@dataclass(frozen=True, slots=True)
+class OnUpdate(Action):
+    """Give the update another state. `failed` is the instance that did not get ready."""
+
+    state: UpdateState
+    lines: tuple[Line, ...] = ()
+    failed: Instance | None = None
+
+
+class Pause(OnUpdate):
+    """Replace nothing more until somebody decides."""
+
+    verb = "pause"
+
+
+class GoBack(OnUpdate):
+    """Want the version before the update again."""
+
+    verb = "go back"
+
+
+class Conclude(OnUpdate):
+    """End the update."""
+
+    verb = "end the update"
+
+
+class Widen(Action):
+    """Let the ensemble nodes that an update replaces as a whole have other machines."""
+
+    verb = "ask other machines"
 
 
 @dataclass(frozen=True, slots=True)

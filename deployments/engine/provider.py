@@ -111,7 +111,8 @@ def job_allocate(invoker: Identity, asked: AllocateRequest, now: datetime) -> De
                 status=409,
                 hint="ask for bids again",
             )
-        _run(deployment, rows, asked.environment, now)
+        promise_again(deployment, list(rows.select_related("node")), now)
+        _take_over(deployment, rows, asked.environment)
         Job.objects.filter(pk=job.pk).update(lease_s=asked.lease_s, confirmed_at=now)
         advance_without_bids(deployment)
     return deployment
@@ -146,6 +147,9 @@ def _take_wishes(
     changes: dict[Desired, list[str]] = {}
     leases: dict[bool, list[str]] = {}
     again: list[Allocation] = []
+    serving = [
+        row.pk for key, row in rows.items() if key in wishes and wishes[key].current and not row.current
+    ]
     for key, row in rows.items():
         wish, had = wishes.get(key), Desired(row.desired)
         if desired := wish_taken(had, row.status, wish.desired if wish else None):
@@ -161,10 +165,15 @@ def _take_wishes(
         if desired in states.UNWANTED:
             allocations_stop(changed, desired, f"asked for by {invoker}")
         elif desired is Desired.RUN:
-            _run(deployment, changed, asked.environment, now)
+            promise_again(deployment, list(changed.select_related("node")), now)
+            instances.run_beside(deployment, changed)
+            instances.give_environment(changed.filter(execution_id=""), asked.environment)
         else:
             promise_again(deployment, list(changed.select_related("node")), now)
             instances.prepare(changed)
+    if serving:
+        taking = Allocation.objects.filter(pk__in=serving, desired=Desired.RUN)
+        instances.switch_over(deployment, taking, replacing=True)
     if Desired.RETIRE in changes:
         admission.recount(deployment)
     _again(invoker, deployment, asked, again, now)
@@ -172,13 +181,6 @@ def _take_wishes(
     if again or changes.keys() & states.WANTED:
         Job.objects.filter(pk=deployment.pk).update(confirmed_at=now, lease_s=asked.lease_s)
     return set(rows)
-
-
-def _run(
-    deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str], now: datetime
-) -> None:
-    promise_again(deployment, list(rows.select_related("node")), now)
-    _take_over(deployment, rows, environment)
 
 
 def _take_over(deployment: Deployment, rows: QuerySet[Allocation], environment: Mapping[str, str]) -> None:

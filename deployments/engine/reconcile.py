@@ -13,7 +13,7 @@ from typing import Final
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
-from deployments.engine.rules import ending, losing, parts, placing, retiring, starting
+from deployments.engine.rules import ending, losing, parts, placing, retiring, starting, updating
 from deployments.engine.rules.status import with_status
 from deployments.rules.states import Desired
 
@@ -27,13 +27,18 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     losing.silent_sites,  # A site is lost once its leases must have run out.
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
     ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
+    updating.judge,  # For the same causes an update goes back.
     # Which instances have to go? Whatever the cause, they are retired.
     retiring.refused_round,  # A site did not keep its bid.
     retiring.broken_launch,  # A site was lost before everything ran.
     retiring.evicted,  # Guest hours are over.
     retiring.displaced,  # It was lost or given back, and may move.
     retiring.not_resumable,  # Somebody starts it again, and its old place will not do.
-    retiring.superseded,  # A new version changes or drops it, and its successor is prepared.
+    retiring.superseded,  # It is new, and no longer needed.
+    retiring.whole_parts,  # A new version changes a part on a site that cannot do that.
+    retiring.make_way,  # Its successor is prepared, and cannot run beside it.
+    starting.take_over,  # Its successor has run beside it, and is up.
+    retiring.dropped,  # The new version does not have it, and works.
     retiring.left_behind,  # An ensemble node moves as a whole.
     # Which instances are missing? This is the only way to a place. A node that is drained or lost does not bid.
     starting.resume,
@@ -42,6 +47,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     starting.promote,
     starting.start,
     parts.lift_leases,
+    updating.conclude,
 )
 # A provider places nothing, and gets the wishes for its instances from the orchestrator.
 AT_PROVIDER: Final[tuple[Rule, ...]] = (
@@ -53,6 +59,7 @@ AT_PROVIDER: Final[tuple[Rule, ...]] = (
 )
 # The rules at both, once the deployment is to stop.
 WHILE_STOPPING: Final[tuple[Rule, ...]] = (
+    updating.abandon,
     ending.stop,  # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
     ending.unconfirmed,  # It does not wait for a node that is lost, or for long for a site.
 )

@@ -131,11 +131,13 @@ def deployment_start(
     name: str,
     now: datetime,
     deadline_s: float | None = None,
+    changed: bool = False,
 ) -> list[str]:
     """Start an ended deployment again; return the names of the allocations that start.
 
     `chosen` are keys of instances. Without any, all start that have not completed, or all if everything has.
-    A new version that never took over tries that again, as a whole.
+    A new version that never took over tries that again, as a whole. `changed`: it has just got another version,
+    so what has completed runs again only if that version changes it.
     """
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=pk)
@@ -155,7 +157,8 @@ def deployment_start(
         )
         rows = list(deployment.allocations.select_related("node"))
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
-        starting = [row for row in rows if row.pk in chosen] if chosen and not before else unfinished or rows
+        starting = unfinished if changed else unfinished or rows
+        starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
         deployment.predecessors = predecessors
         deployment.attempt += 1  # what has run before belongs to no round of this launch

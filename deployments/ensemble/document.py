@@ -57,6 +57,9 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "retry": spec.retry,
         "max_runtime": spec.max_runtime_ns,
         "results": list(spec.results),
+        "copy_of": spec.copy_of,
+        "update": _update_document(spec.update) if spec.update else None,
+        "rollback": _update_document(spec.rollback) if spec.rollback else None,
     }
     required = ("type", "executor", "resources", "execution", "dns_name", "failure_recovery")
     return {key: value for key, value in body.items() if value or key in required}
@@ -163,6 +166,12 @@ def _restart_document(spec: model.RestartSpec) -> dict[str, Any]:
     }
 
 
+def _update_document(spec: model.UpdateSpec) -> dict[str, Any]:
+    optional = {"order": spec.order, "delay": spec.delay_ns, "monitor": spec.monitor_ns}
+    always = {"parallelism": spec.parallelism, "failure_action": spec.failure_action}
+    return always | _set(optional | {"max_failure_ratio": spec.max_failure_ratio})
+
+
 def ensemble_of(document: Mapping[str, Any]) -> model.Ensemble:
     """Return the ensemble of a V1 document (with or without the `V1` around it). Raise ValueError for another one."""
     body = document.get("V1", document)
@@ -215,6 +224,9 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         retry=body.get("retry", 0),
         max_runtime_ns=body.get("max_runtime", 0),
         results=tuple(body.get("results", ())),
+        copy_of=body.get("copy_of", ""),
+        update=_update_of(body.get("update")),
+        rollback=_update_of(body.get("rollback")),
     )
 
 
@@ -246,6 +258,19 @@ def _resources_of(body: Mapping[str, Any]) -> model.ResourceSpec:
 
 def _restart_of(body: Mapping[str, Any]) -> model.RestartSpec:
     return model.RestartSpec(body["max"], body["within"], body["backoff"], body["backoff_max"])
+
+
+def _update_of(body: Mapping[str, Any] | None) -> model.UpdateSpec | None:
+    if not body:
+        return None
+    return model.UpdateSpec(
+        order=body.get("order", ""),
+        parallelism=body["parallelism"],
+        delay_ns=body.get("delay", 0),
+        monitor_ns=body.get("monitor", 0),
+        failure_action=body["failure_action"],
+        max_failure_ratio=body.get("max_failure_ratio", 0.0),
+    )
 
 
 def healthcheck_of(body: Mapping[str, Any]) -> model.HealthcheckSpec:

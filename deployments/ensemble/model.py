@@ -32,6 +32,13 @@ PROTOCOLS = ("tcp", "udp")
 # Before the name of the allocation whose network a container shares.
 SHARED_NETWORK = "service:"
 NO_NETWORK = "none"
+HOST_NETWORK = "host"
+# Whether a new instance starts beside the one that it replaces, or after its end.
+START_FIRST, STOP_FIRST = "start-first", "stop-first"
+ORDERS = (START_FIRST, STOP_FIRST)
+# The answers to a new instance that does not get ready.
+ROLLBACK, PAUSE, CONTINUE = "rollback", "pause", "continue"
+FAILURE_ACTIONS = (ROLLBACK, PAUSE, CONTINUE)
 
 
 class AllocationType(StrEnum):
@@ -124,6 +131,31 @@ class RestartSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class UpdateSpec:
+    """How the instances of a service are replaced. The members are those of Compose's `update_config`.
+
+    An empty `order` means start-first where that is safe. 0 as `parallelism` means all copies at once.
+    """
+
+    order: str = ""
+    parallelism: int = 1
+    delay_ns: int = 0
+    monitor_ns: int = 0
+    failure_action: str = ROLLBACK
+    max_failure_ratio: float = 0.0
+
+    @property
+    def delay_s(self) -> float:
+        """The pause after a copy is up, before the next one is replaced."""
+        return self.delay_ns / 1e9
+
+    @property
+    def monitor_s(self) -> float:
+        """The time for which a new instance has to stay up before the update counts as done."""
+        return self.monitor_ns / 1e9
+
+
+@dataclass(frozen=True, slots=True)
 class VolumeSpec:
     """A folder or remote volume mounted at `mount_destination`. `formerly` lists earlier names of the volume.
 
@@ -166,7 +198,7 @@ class AllocationSpec:
 
     Without a `restart` the site's limit of restarts holds. `retry` says how often a failed task runs again,
     `ready_when` whether dependents wait for its start (and health) or for its end. `results` are the paths of files and
-    folders that the site keeps when an attempt ends.
+    folders that the site keeps when an attempt ends. `copy_of` names the service of which it is one of several copies.
     """
 
     name: str
@@ -186,6 +218,21 @@ class AllocationSpec:
     retry: int = 0
     max_runtime_ns: int = 0
     results: tuple[str, ...] = ()
+    copy_of: str = ""
+    update: UpdateSpec | None = None
+    rollback: UpdateSpec | None = None
+
+    @property
+    def service(self) -> str:
+        """The name that it has in common with its other copies."""
+        return self.copy_of or self.name
+
+    @property
+    def fronted(self) -> bool:
+        """Whether a front holds its names and public ports, so that they can change hands without a gap."""
+        asked = bool(self.copy_of) or (self.update is not None and self.update.order == START_FIRST)
+        own_address = self.in_ensemble_network and self.execution.params.get("network_mode") != HOST_NETWORK
+        return asked and own_address and self.executor == "docker" and self.type == AllocationType.SERVICE
 
     @property
     def max_runtime_s(self) -> float:

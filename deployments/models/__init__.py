@@ -19,7 +19,7 @@ from deployments.models.remote import Job, Part, Share
 from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
 from deployments.models.usage import UsageHour
-from deployments.models.version import Version
+from deployments.models.version import Update, Version
 from deployments.models.vm import VmImage
 
 __all__ = [
@@ -46,6 +46,7 @@ __all__ = [
     "Secret",
     "Share",
     "Sharing",
+    "Update",
     "UsageHour",
     "Version",
     "Visit",

@@ -72,6 +72,12 @@ class Allocation(Recorded, Leased):
     )
     replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
     current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
+    in_way = models.JSONField(
+        default=list,
+        blank=True,
+        help_text="The allocations whose outdated instances have to end before it starts, as its node has found.",
+    )
+    gap = models.CharField(max_length=120, blank=True, help_text="Why those have to end first.")
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
     node = models.ForeignKey(
         Node, on_delete=models.PROTECT, related_name="allocations", help_text="Provider."

@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from deployments.models.allocation import (
     Allocation,
 )
-from deployments.models.version import Version
+from deployments.models.version import Update, Version
 from deployments.rules import states
 from deployments.rules.outcomes import Outcome
 from deployments.rules.sharing import Level
@@ -34,7 +34,7 @@ class Deployment(Recorded):
     It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
     """
 
-    not_recorded = ("trace", "version", "demand", "reasons", "updated_at", "unreconciled")
+    not_recorded = ("trace", "version", "update", "demand", "reasons", "updated_at", "unreconciled")
 
     Status: TypeAlias = states.Status
 
@@ -90,6 +90,15 @@ class Deployment(Recorded):
         related_name="+",
         editable=False,
         help_text="The version that is wanted.",
+    )
+    update = models.ForeignKey(
+        Update,
+        null=True,
+        blank=True,
+        on_delete=models.DO_NOTHING,  # an update goes only with its deployment
+        related_name="+",
+        editable=False,
+        help_text="The update that is under way.",
     )
     desired = models.CharField(
         max_length=4,
@@ -226,8 +235,9 @@ class Deployment(Recorded):
 
     @property
     def launched(self) -> bool:
-        """Whether everything has started and has a place. It is then Running, or Provisioning while it is not up."""
-        return self.running_at is not None and self.status in (self.Status.PROVISIONING, self.Status.RUNNING)
+        """Whether everything has started and has a place: it is Running, not up for the moment, or in an update."""
+        placed = self.status in (self.Status.PROVISIONING, self.Status.RUNNING)
+        return self.running_at is not None and (placed or self.update_id is not None)
 
 
 class DeploymentEvent(models.Model):

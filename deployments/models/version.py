@@ -1,4 +1,4 @@
-"""The model of a version."""
+"""The models of versions, and of the updates that lead from one to another."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import Any
 
 from django.db import models
 from django.utils import timezone
+
+from deployments.rules.states import UpdateState, choices_of
 
 
 class Version(models.Model):
@@ -18,6 +20,7 @@ class Version(models.Model):
     )
     number = models.PositiveIntegerField(help_text="Counts from 1 within its deployment.")
     author = models.CharField(max_length=160, blank=True, help_text="DID of who asked for it.")
+    note = models.CharField(max_length=200, blank=True, help_text="What its author has said about it.")
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     source = models.TextField(blank=True, help_text="The YAML as submitted.")
@@ -32,3 +35,43 @@ class Version(models.Model):
     def save(self, **options: Any) -> None:
         """Insert the version. Saving it again is an error of the database."""
         super().save(**options | {"force_insert": True})
+
+
+class Update(models.Model):
+    """The change of a running deployment to a version. `Deployment.update` is the one that is under way."""
+
+    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="updates")
+    version = models.ForeignKey(Version, on_delete=models.DO_NOTHING, related_name="updates")
+    previous = models.ForeignKey(
+        Version,
+        on_delete=models.DO_NOTHING,
+        related_name="+",
+        help_text="The version to which it would go back.",
+    )
+    state = models.CharField(
+        max_length=10, choices=choices_of(UpdateState), default=UpdateState.ROLLING.value
+    )
+    round = models.PositiveIntegerField(help_text="The instances of later bidding rounds have to get ready.")
+    canary = models.PositiveIntegerField(default=0, help_text="It pauses after so many copies; 0: never.")
+    anywhere = models.BooleanField(
+        default=False, help_text="What is replaced had no room where it ran, and may get another node."
+    )
+    patience_s = models.FloatField(help_text="It fails after so long without progress.")
+    failed = models.ForeignKey(
+        "deployments.Allocation",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="The instance that did not get ready. Its log may tell why.",
+    )
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    changed_at = models.DateTimeField(default=timezone.now, editable=False)
+    reason = models.TextField(blank=True, help_text="Why it waits, or goes back.")
+    reasons = models.JSONField(default=list, blank=True, help_text="Each failed check with its numbers.")
+
+    class Meta:
+        ordering = ["created_at", "pk"]
+
+    def __str__(self) -> str:
+        return f"update to {self.version}"

@@ -136,6 +136,9 @@ class WantedInstance(Message):
         0, alias="DesiredAttempt", ge=0, lt=2**31, description="It starts again until then."
     )
     leased: bool = Field(True, alias="Leased", description="It ends when the job's lease is over.")
+    current: bool = Field(
+        True, alias="Current", description="False: it runs beside the one that it replaces."
+    )
 
     @property
     def key(self) -> tuple[str, int]:
@@ -169,9 +172,9 @@ class PartRequest(PartOf):
     def _once(cls, instances: list[WantedInstance]) -> list[WantedInstance]:
         if len({one.key for one in instances}) < len(instances):
             raise ValueError("two instances have the same Name and Round")
-        running = [one.name for one in instances if one.desired is Desired.RUN]
+        running = [one.name for one in instances if one.desired is Desired.RUN and one.current]
         if len(set(running)) < len(running):
-            raise ValueError("two instances with the same Name are to run")
+            raise ValueError("two instances with the same Name are to serve")
         return instances
 
 

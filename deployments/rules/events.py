@@ -20,5 +20,6 @@ class EventKind(StrEnum):
     EXEC = "exec"
     RESULTS = "results"
     PUBLISH = "publish"
+    UPDATE = "update"
     SHUTDOWN = "shutdown"
     START = "start"  # somebody started an ended deployment again

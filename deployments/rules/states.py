@@ -14,7 +14,7 @@ class Status(StrEnum):
     COMMITTING = "Committing"  # nodes commit resources and ports
     PROVISIONING = "Provisioning"  # allocations start, level by level; again when one ends before it is up
     RUNNING = "Running"  # all allocations have started, and none keeps ending
-    UPDATING = "Updating"  # some allocations get another place, while the others go on
+    UPDATING = "Updating"  # some allocations get another version or place, while the others go on
     SHUTTING_DOWN = "ShuttingDown"
     COMPLETED = "Completed"  # ended without a failure, until somebody starts it again
     FAILED = "Failed"  # ended with a failure, which the reason names
@@ -62,6 +62,26 @@ class PartState(StrEnum):
     REVERTING = "reverting"
     ENDED = "ended"
 
+
+class UpdateState(StrEnum):
+    """How far the change from one version to another is."""
+
+    ROLLING = "rolling"
+    PAUSED = "paused"  # its canaries are up, and it waits for `promote`
+    HALTED = "halted"  # something has failed whose `failure_action` is pause
+    UNDOING = "undoing"  # it goes back after a failure
+    CANCELLING = "cancelling"  # it goes back because somebody wants that
+    DONE = "done"
+    UNDONE = "undone"
+    CANCELLED = "cancelled"
+    SUPERSEDED = "superseded"  # a newer one came before its end
+
+
+# The states in which an update goes back, each with the one in which it then ends.
+GOING_BACK: Mapping[UpdateState, UpdateState] = MappingProxyType(
+    {UpdateState.UNDOING: UpdateState.UNDONE, UpdateState.CANCELLING: UpdateState.CANCELLED}
+)
+UPDATE_ENDED = frozenset({UpdateState.DONE, UpdateState.SUPERSEDED, *GOING_BACK.values()})
 
 PREPARING, COMMITTING, PROVISIONING, RUNNING, UPDATING, SHUTTING_DOWN, COMPLETED, FAILED = Status
 

@@ -10,10 +10,22 @@ from typing import Final
 
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.members.container import KEEP
-from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec
+from deployments.ensemble.model import (
+    HOST_NETWORK,
+    START_FIRST,
+    STOP_FIRST,
+    AllocationSpec,
+    AllocationType,
+    Ensemble,
+    LocationSpec,
+    NodeSpec,
+    UpdateSpec,
+)
 from deployments.ensemble.parts import part_of
 
 REDEPLOY: Final = "redeploy"
+# The members of an allocation that a new version changes without replacing its instance.
+IN_PLACE: Final = frozenset({"depends_on", "ready_when", "copy_of", "update", "rollback"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,6 +37,34 @@ class Wanted:
     hash: str
     redeploy: bool  # it gets another place when its machine is lost
     pinned: bool
+    place: tuple[str, LocationSpec | None] = ("", None)  # the `peer` and the `location` of its ensemble node
+    public: bool = False  # it has public ports
+    shared: bool = False  # it shares a network with another allocation
+
+    def policy(self, *, back: bool = False) -> UpdateSpec:
+        """Return how its instances are replaced by an update, or by one that goes `back`."""
+        forth = self.spec.update or UpdateSpec()
+        return (self.spec.rollback or UpdateSpec(order=forth.order)) if back else forth
+
+    def gap(self, *, back: bool = False) -> str:
+        """Return why it cannot start beside the instance that it replaces, or "". Its node may know more reasons."""
+        spec, order = self.spec, self.policy(back=back).order
+        params = spec.execution.params
+        binding = {
+            "a task runs only once at a time": spec.type == AllocationType.TASK,
+            "its order is stop-first": order == STOP_FIRST,
+            "it shares a network with another service": self.shared,
+            "it uses the machine's network": params.get("network_mode") == HOST_NETWORK,
+            "only one instance can hold its public port": self.public and not spec.fronted,
+        }
+        # The owner may know that two instances get along with these.
+        likely = {
+            "only one instance may write to its volume": any(not one.read_only for one in spec.volumes),
+            "only one instance may use its GPU": bool(spec.resources.gpus),
+            "only one instance may use its device": bool(params.get("devices")),
+        }
+        reasons = binding if order == START_FIRST else binding | likely
+        return next((text for text, holds in reasons.items() if holds), "")
 
     @property
     def fenced(self) -> bool:
@@ -39,6 +79,12 @@ class Wanted:
 
 def outline(ensemble: Ensemble) -> dict[str, Wanted]:
     """Return the allocations of an ensemble by name."""
+    sharing = {
+        name
+        for spec in ensemble.allocations.values()
+        if spec.network_of
+        for name in (spec.name, spec.network_of)
+    }
     return {
         name: Wanted(
             spec=ensemble.allocations[name],
@@ -46,6 +92,9 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
             hash=_hash(ensemble, node, name),
             redeploy=node.failure_recovery == REDEPLOY,
             pinned=bool(node.peer),
+            place=(node.peer, node.location),
+            public=name in node.ports_by_allocation,
+            shared=name in sharing,
         )
         for node in ensemble.nodes.values()
         for name in node.allocations
@@ -61,11 +110,34 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
     content = (
         node.name,
         node.peer,
-        allocation_document(spec),
+        node.location and asdict(node.location),
+        {key: value for key, value in allocation_document(spec).items() if key not in IN_PLACE},
+        spec.fronted,
+        # A container cannot follow the one whose network it shares.
+        _hash(ensemble, node, spec.network_of) if spec.network_of else "",
         [asdict(port) for port in node.ports_by_allocation.get(name, ())],
         [ensemble.scripts[script].hex() for script in spec.provision],
     )
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()
+
+
+def canaries(before: Mapping[str, Wanted], after: Mapping[str, Wanted], count: int) -> set[str]:
+    """Return what an update replaces before it pauses, with the single services on which that depends.
+
+    That is `count` copies of each changed service with copies; without such a service, `count` allocations.
+    """
+    changed = [name for name, one in after.items() if name not in before or before[name].hash != one.hash]
+    copies: dict[str, list[str]] = {}
+    for name in changed:
+        copies.setdefault(after[name].spec.copy_of, []).append(name)
+    singles = copies.pop("", [])
+    chosen = [name for names in copies.values() for name in names[:count]] or singles[:count]
+    found: set[str] = set()
+    while chosen:
+        if (name := chosen.pop()) not in found:
+            found.add(name)
+            chosen += (other for other in after[name].spec.depends_on if not after[other].spec.copy_of)
+    return found
 
 
 def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:

@@ -200,7 +200,7 @@ def _may_leave(deployment: Deployment, place: Place) -> bool:
     lost = deployment.parts.exclude(lost_at=None)
     if home is not None and home.site and lost.filter(site=home.site).exists():
         return True
-    if deployment.status != states.UPDATING or deployment.running_at is None:
+    if deployment.status != states.UPDATING or deployment.running_at is None or deployment.update_id:
         return False
     # `updated_at` is the time at which the redeployment began.
     asked = BidRequest.objects.filter(deployment=deployment, created_at__gt=deployment.updated_at)

@@ -217,6 +217,7 @@ def allocation_started(
         )
         if allocation.restarting:
             group_goes_on(allocation.deployment_id)
+        if allocation.restarting or allocation.deployment.running_at is not None:
             settle_soon(allocation.deployment_id, allocation.node_id, allocation.early_ends)
         announce(allocation.deployment, [allocation.node_id])
     return True

@@ -111,11 +111,15 @@ def recovers(allocation: Allocation, *, cause: str, failed: bool, detail: str, n
         attempt_again(row, row.desired_why, now, pause_s=0.0, scope=None)
         group_goes_on(row.deployment_id)
         return True
-    ensemble = ensemble_in(deployment.version_id)
-    if not failed or row.name not in ensemble.allocations:
+    if not failed:
         return False
+    ensemble = ensemble_in(deployment.version_id)
+    if row.name not in ensemble.allocations:
+        ensemble = ensemble_in(row.version_id)  # it serves until the new version is up
     here = deployment.allocations.filter(node__site="", name__in=list(ensemble.allocations))
     rows = {item.name: item for item in here.defer("spec")}
+    if not row.current:
+        rows = {row.name: row}  # an instance on trial takes nothing down with it
     listed = list(ensemble.allocations)
     order = sorted(rows, key=lambda name: (rows[name].level, listed.index(name)))
     past = [
@@ -200,5 +204,5 @@ def group_goes_on(deployment_id: str) -> None:
 def _spent(deployment: Deployment, row: Allocation, ensemble: Ensemble, cause: str) -> None:
     text = f"{row} failed too often, most recently: {explain(cause)}"
     record(deployment, EventKind.RECOVERY, text, allocation=row, cause=cause)
-    if ensemble.escalation_strategy == "teardown":
+    if ensemble.escalation_strategy == "teardown" and row.current and deployment.update_id is None:
         fail_ask(deployment, text)

@@ -19,7 +19,8 @@ def place(facts: Facts, now: datetime) -> Iterator[Action]:
     names = _placeable(facts, now)
     if not names:
         return
-    homes = _homes(facts, names)
+    nodes = facts.nodes_of(names)
+    homes = {node: one for node, one in (former_homes(facts) | _homes(facts)).items() if node in nodes}
     match facts.bidding:
         case None if _pause_over(facts, now):
             yield AskForBids("they have no place", names, homes)
@@ -55,10 +56,26 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     return tuple(name for name in facts.missing if facts.version[name].node not in leaving)
 
 
-def _homes(facts: Facts, names: tuple[str, ...]) -> dict[str, Machine]:
-    """Return the machine of each ensemble node that has other allocations, which stay."""
-    placed, nodes = set(names), set(facts.nodes_of(names))
-    return {one.node: one.machine for one in facts.active if one.node in nodes and one.name not in placed}
+def _homes(facts: Facts) -> dict[str, Machine]:
+    """Return the machine of each ensemble node with allocations that stay, or have their new instance already."""
+    return {
+        one.node: one.machine
+        for one in facts.active
+        if not facts.outdated(one) or one.name in facts.held_back
+    }
+
+
+def former_homes(facts: Facts) -> dict[str, Machine]:
+    """Return where the ensemble nodes ran that an update replaces as a whole. They try to keep their addresses."""
+    update, staying = facts.update, _homes(facts)
+    if update is None or update.anywhere:
+        return {}
+    places = {wanted.node: wanted.place for wanted in update.other.values()}
+    same = {
+        one.node for one in facts.version.values() if not one.pinned and places.get(one.node) == one.place
+    }
+    last = sorted(facts.current.values(), key=lambda one: one.round)
+    return {one.node: one.machine for one in last if one.node in same and one.node not in staying}
 
 
 def _pause_over(facts: Facts, now: datetime) -> bool:
@@ -68,10 +85,11 @@ def _pause_over(facts: Facts, now: datetime) -> bool:
     if facts.launching:
         at_once = facts.queue_wanted or facts.round < NUMBERS.rounds_unpaused
         return at_once or now >= facts.asked_at + timedelta(seconds=NUMBERS.round_pause_s)
-    if facts.status is not Status.UPDATING or facts.asked_at <= facts.changed_at:
+    since = facts.update.changed_at if facts.update else facts.changed_at
+    if facts.status is not Status.UPDATING or facts.asked_at <= since:
         return True
     # The pause grows with the time that it has waited, because a machine may be away for hours.
-    tenth = min((now - facts.changed_at).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
+    tenth = min((now - since).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
     return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, tenth))
 
 

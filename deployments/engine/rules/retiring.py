@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime
 
 from deployments.engine.facts import Facts, Instance
-from deployments.engine.plan import Action, Discard, Explain, Retire
-from deployments.engine.rules import wording
+from deployments.engine.plan import Action, Discard, Drop, Explain, Retire
+from deployments.engine.rules import turns, wording
 from deployments.engine.rules.groups import grouped
 from deployments.rules.failures import Cause
 from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
@@ -96,34 +96,65 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Retire what the wanted version does not have. What works stays until its successor is prepared.
-
-    The allocations of an ensemble node change together. The successor of one that is dropped is the whole version.
-    """
-    successors = {one.name for one in facts.active if one.new}
+    """Retire new instances that are no longer needed."""
 
     def why(one: Instance) -> str:
         before = facts.current.get(one.name, one)
-        if one.new and facts.outdated(one):
+        if facts.outdated(one):
             return "the deployment has another version by now"
-        if not one.current and not before.retired:
-            if before.desired is Desired.STOP:
-                return "somebody has stopped what it replaces"
-            return "" if facts.outdated(before) else "the deployment has another version by now"
-        if not one.current:
-            return "" if one.live else "it could not be prepared"
-        if (wanted := facts.version.get(one.name)) is None:
-            return "" if one.active and facts.unprepared else "the new version does not have it"
-        replaced = one.active and facts.outdated(one) and one.name in successors
-        return "its successor is prepared" if replaced and wanted.node not in facts.unprepared else ""
+        if one.new and one.name in facts.held_back:
+            return "the update is paused"
+        if one.current:
+            return ""
+        if before is one or before.retired:
+            return "" if one.live or one.beside else "it could not be prepared"
+        if before.desired is Desired.STOP:
+            return "somebody has stopped what it replaces"
+        return "" if facts.outdated(before) else "the deployment has another version by now"
 
-    for text, instances in grouped((one for one in facts.instances if not one.retired), why).items():
+    for text, instances in grouped((one for one in facts.instances if one.new or one.beside), why).items():
         if text:
             yield from _drop(text, instances)
 
 
+def whole_parts(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire all of a part that an update changes, if its site cannot change a part."""
+    if facts.update is None:
+        return
+    nodes = facts.nodes_of(facts.missing)
+    for site in dict.fromkeys(one.site for one in facts.active if one.node in nodes and facts.whole(one)):
+        there = (one for one in facts.instances if one.site == site and one.desired in WANTED)
+        name = facts.parts[site].name
+        yield from _drop(f"the update is stop-first: {name} runs an earlier release", there)
+
+
+def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Retire what cannot run beside a new instance, once that is prepared and its turn has come."""
+    reasons: dict[Instance, str] = {}
+    for new in filter(facts.prepared, turns.due(facts, now)):
+        for one in turns.in_way(facts, new):
+            why = turns.gap(facts, new) if one.name == new.name else new.gap
+            reasons.setdefault(
+                one, "its successor is prepared" + (f", and {why}" if facts.update and why else "")
+            )
+    for text, instances in grouped((one for one in reasons if not one.retired), reasons.__getitem__).items():
+        yield Retire(text, instances)
+
+
+def dropped(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Remove the allocations that the wanted version does not have. What works stays until that version does."""
+    gone = [one for one in facts.current.values() if one.name not in facts.version]
+    if not gone:
+        return
+    over = not facts.pausing and turns.through(facts, now)
+    if going := tuple(one for one in gone if over or one.retired):
+        yield Drop("the version does not have it", going)
+
+
 def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let the ended instances of an ensemble node move with the others, unless somebody has stopped them."""
+    if facts.update is not None:
+        return  # a task that has completed runs again only if it has changed
     moving = {one.node for name in facts.missing if (one := facts.current.get(name)) and one.retired}
     moving -= {one.node for one in facts.active}
     if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):

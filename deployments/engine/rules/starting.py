@@ -6,7 +6,18 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from deployments.engine.facts import Facts, Instance
-from deployments.engine.plan import Action, Prepare, Resume, Start, StopPredecessors, SwitchOver, WriteOff
+from deployments.engine.plan import (
+    Action,
+    Prepare,
+    Resume,
+    Retire,
+    RunBeside,
+    Start,
+    StopPredecessors,
+    SwitchOver,
+    WriteOff,
+)
+from deployments.engine.rules import turns
 from deployments.engine.rules.groups import grouped
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired
@@ -19,16 +30,20 @@ def resume(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def promote(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Let new instances run once nothing that they replace can run. Until then they stand by."""
+    """Let new instances run when it is their turn, and nothing is in their way. Until then they stand by."""
     new = [one for one in facts.active if one.new]
     if not new:
         return
     if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
         new = [one for one in new if one.desired is not Desired.HOLD]
-    waiting = _waiting(facts, new)
-    if free := tuple(one for one in new if one.node not in waiting):
-        yield SwitchOver("their room is committed, and nothing is in their way", free)
-    if held := tuple(one for one in new if one.node in waiting and one.desired is Desired.HOLD):
+    free = [] if facts.predecessors else _free(facts, new, now)
+    for beside, instances in grouped(free, lambda one: _serving_before(facts, one)).items():
+        if beside:
+            yield RunBeside("what they replace serves until they are up", instances)
+        else:
+            yield SwitchOver("their room is committed, and nothing is in their way", instances)
+    keys = {one.key for one in free}
+    if held := tuple(one for one in new if one.key not in keys and one.desired is Desired.HOLD):
         yield Prepare("what they replace still runs", held)
     if not facts.unprepared and any(not one.stopping for one in facts.predecessors):
         whole = ", ".join(sorted({facts.parts[one.site].name for one in facts.active if facts.whole(one)}))
@@ -36,21 +51,37 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
         yield StopPredecessors(first if whole else "its successor is prepared")
 
 
-def _waiting(facts: Facts, new: list[Instance]) -> set[str]:
-    """Return the ensemble nodes whose new instances cannot run yet. Those of one node may depend on each other."""
-    if facts.predecessors:
-        return {one.node for one in new}
-    taken = {one.name for one in facts.instances if not one.new and (one.live or one.active)}
-    # An allocation that the version adds may be another name for one that it drops.
-    renaming = not taken <= facts.version.keys()
-    return {
-        one.node
-        for one in new
-        if one.name in taken
-        or (renaming and one.current)
+def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
+    """Return the new instances that may run now."""
+    due = {one.key for one in turns.due(facts, now)}
+    waiting: set[str] = set()
+    for one in new:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
-        or (one.desired is Desired.STANDBY and not facts.prepared(one))
-    }
+        preparing = one.desired is Desired.STANDBY and not facts.prepared(one)
+        absent = (name for name in facts.version[one.name].spec.depends_on if name in waiting)
+        needs = any(not _serving(facts, name) for name in absent)
+        if one.key not in due or preparing or needs or turns.in_way(facts, one):
+            waiting.add(one.name)
+    return [one for one in new if one.name not in waiting]
+
+
+def _serving(facts: Facts, name: str) -> bool:
+    one = facts.current.get(name)
+    return one is not None and one.active and not one.new
+
+
+def _serving_before(facts: Facts, new: Instance) -> bool:
+    return not new.current and _serving(facts, new.name)
+
+
+def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Let an instance that runs beside another take its place, once it is up or the other has ended."""
+    beside = (one for one in facts.instances if one.beside)
+    taking = tuple(one for one in beside if turns.passed(facts, one, now) or not _serving(facts, one.name))
+    if before := tuple(facts.current[one.name] for one in taking if _serving(facts, one.name)):
+        yield Retire("its successor is up", before)
+    if taking:
+        yield SwitchOver("they are up" if before else "what they replace has ended", taking)
 
 
 def start(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -59,16 +90,24 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
     if all(one.begun for one in own) or facts.predecessors or committing(facts):
         return
     # A provider may be told to run an instance that replaces one which is still stopping.
-    if {one.name for one in facts.live if one.retired} & {one.name for one in own}:
+    leaving = {one.name for one in facts.live if one.retired}
+    if facts.launching and not leaving.isdisjoint(one.name for one in own):
         return
     doomed = grouped((one for one in own if not one.begun), lambda one: _failed_before(facts, one))
     doomed.pop("", None)
     if doomed:
         yield from (WriteOff(why, instances, Cause.DEPENDENCY_FAILED) for why, instances in doomed.items())
         return
+    if not facts.launching:
+        # What runs beside them has nothing to do with their levels.
+        unready = {one.name for one in own if one.current and not one.ready} - facts.unwaited.names
+        unbegun = (one for one in own if not one.begun and leaving.isdisjoint((one.name, *one.in_way)))
+        if able := tuple(one for one in unbegun if unready.isdisjoint(_dependencies(facts, one))):
+            yield Start("what they depend on is ready", able)
+        return
     for level, members in grouped(own, lambda one: one.level).items():
-        if unbegun := tuple(one for one in members if not one.begun):
-            yield Start("what they depend on is ready" if level else "they depend on nothing", unbegun)
+        if first := tuple(one for one in members if not one.begun):
+            yield Start("what they depend on is ready" if level else "they depend on nothing", first)
             return
         if any(not one.ready and one.name not in facts.unwaited.names for one in members):
             return
@@ -83,10 +122,14 @@ def committing(facts: Facts) -> bool:
     )
 
 
+def _dependencies(facts: Facts, instance: Instance) -> tuple[str, ...]:
+    wanted = facts.version.get(instance.name)
+    return wanted.spec.depends_on if wanted else ()
+
+
 def _failed_before(facts: Facts, instance: Instance) -> str:
     """Return which dependency, placed together with an instance, will never be ready; "" if none."""
-    wanted = facts.version.get(instance.name)
-    for name in wanted.spec.depends_on if wanted else ():
+    for name in _dependencies(facts, instance):
         one = facts.current.get(name)
         if one is None or one.round != instance.round or one.active:
             continue

@@ -29,7 +29,10 @@ class Standing:
 
 def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
     """Return the facts with the status that follows from them, and the sentence for the timeline if it changes."""
-    new = _stopping(facts, now) if facts.desired is Desired.STOP else _placing(facts) or _placed(facts, now)
+    if facts.desired is Desired.STOP:
+        new = _stopping(facts, now)
+    else:
+        new = _updating(facts) or _placing(facts) or _placed(facts, now)
     expected = replace(
         facts,
         reason=facts.reason if new.reason is None else new.reason,
@@ -59,6 +62,19 @@ def _stopping(facts: Facts, now: datetime) -> Standing:
     )
     news = f"asked to stop, {', '.join(names)} not reached yet" if names else "everything is stopped"
     return Standing(Status.COMPLETED, news, "")
+
+
+def _updating(facts: Facts) -> Standing | None:
+    if facts.update is None:
+        return None
+    course = wording.course(facts.update)
+    # While something has no place, the reason says why.
+    return Standing(
+        Status.UPDATING,
+        course,
+        None if facts.missing and facts.reasons else course,
+        None if facts.missing else (),
+    )
 
 
 def _placing(facts: Facts) -> Standing | None:

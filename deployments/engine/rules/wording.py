@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from capabilities.rules.product import DMS
-from deployments.engine.facts import Facts, Instance, Machine
-from deployments.rules.failures import failed, failure_line
+from deployments.engine.facts import Facts, Instance, Machine, Update
+from deployments.rules.failures import explain, failed, failure_line
 from deployments.rules.reasons import Line, complete
-from deployments.rules.states import AllocationStatus, Desired, Status
+from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState
 
 MORE_TIME = "give it more time (--deadline)"
 
@@ -26,6 +26,25 @@ def place_of(facts: Facts, instance: Instance) -> str:
 def failure(instance: Instance) -> str:
     """Return one sentence that names an instance and why it failed."""
     return failed(instance, instance.cause, instance.detail)
+
+
+def unfit(instance: Instance) -> str:
+    """Return one sentence that says why an instance on trial has failed."""
+    if not instance.live:
+        return failure(instance)
+    if instance.health == HealthState.UNHEALTHY:
+        return f"{instance} is unhealthy: {instance.health_detail}"
+    last = f", most recently: {explain(instance.cause, instance.detail)}" if instance.cause else ""
+    return f"{instance} has ended {instance.early_ends} times before it was up{last}"
+
+
+def course(update: Update) -> str:
+    """Return what an update is doing."""
+    if update.back:
+        return f"going back to version {update.previous}: {update.reason}"
+    if update.state is UpdateState.ROLLING:
+        return f"updating to version {update.number}"
+    return f"the update to version {update.number} is paused: {update.reason}"
 
 
 def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ...]:
@@ -46,15 +65,20 @@ def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ..
 
 def waited_for(facts: Facts) -> tuple[Line, ...]:
     """Return a line for each step that was not complete at the deadline, with its progress."""
-    allowed = {"needed": f"running within {(facts.deadline_at - facts.begun_at).total_seconds():g} s"}
+    allowed_s = (facts.deadline_at - facts.begun_at).total_seconds()
     if facts.status is Status.PROVISIONING:
-        return tuple(complete(allowed | _unready(facts, one)) for one in facts.active if not one.ready)
+        return tuple(unready_line(facts, one, allowed_s) for one in facts.active if not one.ready)
     what = "a bid" if facts.status is Status.PREPARING else "the commit"
     known = {"subject": what, "check": "deadline", "message": f"{what} was still missing"}
-    return (complete(known | allowed | {"available": "none yet", "hint": MORE_TIME}),)
+    return (complete(known | {"needed": _within(allowed_s), "available": "none yet", "hint": MORE_TIME}),)
 
 
-def _unready(facts: Facts, one: Instance) -> dict[str, str]:
+def _within(allowed_s: float) -> str:
+    return f"running within {allowed_s:g} s"
+
+
+def unready_line(facts: Facts, one: Instance, allowed_s: float) -> Line:
+    """Return how far an instance had come at a deadline."""
     check = "deadline"
     if one.status is AllocationStatus.PENDING:
         standing_by = "preparing" if one.desired is Desired.STANDBY and not one.prepared else ""
@@ -64,17 +88,23 @@ def _unready(facts: Facts, one: Instance) -> dict[str, str]:
     elif one.awaited_to_end:
         state, hint = "still running", f"see its log, or {MORE_TIME}"
         message = f"{one} had not completed, and others wait for it (ready_when: completed)"
+    elif one.health == HealthState.NONE:
+        state, hint = one.progress or "not up", f"see its log, or {MORE_TIME}"
+        message = f"{one} had started, but was not up" + (f": {one.progress}" if one.progress else "")
     else:
         check, state = "health", f"not healthy: {one.health_detail or 'not checked yet'}"
         message, hint = (
             f"{one} had started, but was {state}",
             f"see its log and its healthcheck, or {MORE_TIME}",
         )
-    return {
-        "subject": str(one),
-        "peer": one.machine.name,
-        "check": check,
-        "message": message,
-        "available": state,
-        "hint": hint,
-    }
+    return complete(
+        {
+            "needed": _within(allowed_s),
+            "subject": str(one),
+            "peer": one.machine.name,
+            "check": check,
+            "message": message,
+            "available": state,
+            "hint": hint,
+        }
+    )

@@ -93,6 +93,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
             attempts=min(row.attempt, ATTEMPTS_MAX),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
+            current=row.current,
         )
         for row in rows
     ]

@@ -1,0 +1,109 @@
+"""The order of an update: whose turn it is, what stands in its way, and how its trial has ended."""
+
+from __future__ import annotations
+
+from collections import Counter
+from datetime import datetime, timedelta
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.facts import Facts, Instance
+from deployments.ensemble.model import CONTINUE
+from deployments.rules.states import AllocationStatus, Desired, HealthState
+
+
+def due(facts: Facts, now: datetime) -> list[Instance]:
+    """Return the new instances whose turn has come.
+
+    Nothing that works is touched before the whole version is prepared. Then an allocation waits for those on which it
+    depends, and copies go a few at a time. One whose instance is retired already waits for nothing.
+    """
+    new = [one for one in facts.active if one.new]
+    changing = (one for one in facts.instances if one.desired is Desired.RUN and facts.outdated(one))
+    if not new or (facts.update is None and not any(changing)):
+        return new
+    found = [one for one in new if facts.current.get(one.name, one).retired]
+    if facts.unprepared:
+        return found
+    trying = (one for one in facts.on_trial if one.desired is Desired.RUN and not _rested(facts, one, now))
+    busy = Counter(facts.version[one.name].spec.service for one in (*found, *trying))
+    for one in new:
+        spec, before = facts.version[one.name].spec, facts.current.get(one.name, one)
+        if before.retired or not all(_settled(facts, name) for name in spec.depends_on):
+            continue
+        if before is not one and before.active:
+            if 0 < facts.policy(one.name).parallelism <= busy[spec.service]:
+                continue
+            busy[spec.service] += 1
+        found.append(one)
+    return found
+
+
+def _rested(facts: Facts, one: Instance, now: datetime) -> bool:
+    """Say whether the next copy of its service may follow an instance."""
+    return one.current and passed(facts, one, now, facts.policy(one.name).delay_s)
+
+
+def _settled(facts: Facts, name: str) -> bool:
+    """Say whether an allocation is as the update leaves it, so that those which depend on it may follow."""
+    one = facts.current.get(name)
+    if name in facts.held_back or (one is not None and one.desired is Desired.STOP):
+        return True
+    if one is None or one.desired is not Desired.RUN or facts.outdated(one):
+        return False
+    return one not in facts.on_trial or one.up or tolerated(facts, one)
+
+
+def gap(facts: Facts, new: Instance) -> str:
+    """Return why a new instance cannot run beside the one that it replaces, or ""."""
+    if facts.update is None:
+        return "no update watches it"
+    if facts.whole(new):
+        return f"{facts.parts[new.site].name} runs an earlier release"
+    return facts.version[new.name].gap(back=facts.update.back) or (new.gap if new.name in new.in_way else "")
+
+
+def in_way(facts: Facts, new: Instance) -> list[Instance]:
+    """Return the instances that have to end before a new one runs."""
+    others = [one for one in facts.instances if not one.new and (one.live or one.active)]
+    # Names reach no other machine, so an ensemble node changes its machine as a whole.
+    elsewhere = [one for one in others if one.node == new.node and one.machine.id != new.machine.id]
+    together = any(one.name != new.name for one in elsewhere)
+
+    def hinders(one: Instance) -> bool:
+        if one.name == new.name and not (one.current and one.active and not gap(facts, new)):
+            return True
+        return facts.outdated(one) and (one.name in new.in_way or (together and one in elsewhere))
+
+    return [one for one in others if hinders(one)]
+
+
+def has_failed(one: Instance) -> bool:
+    """Say whether an instance on trial will not get ready. A service may crash once, while it waits for another."""
+    if not one.active:
+        return one.status is not AllocationStatus.COMPLETED
+    return one.early_ends >= NUMBERS.update_early_ends_max or one.health == HealthState.UNHEALTHY
+
+
+def tolerated(facts: Facts, one: Instance) -> bool:
+    """Say whether an instance has failed after its start, and the update goes on all the same."""
+    if one.new or not has_failed(one):
+        return False
+    policy, service = facts.policy(one.name), facts.version[one.name].spec.service
+    copies = {name for name, wanted in facts.version.items() if wanted.spec.service == service}
+    failures = sum(has_failed(other) for other in facts.on_trial if other.name in copies)
+    return policy.failure_action == CONTINUE or failures / len(copies) <= policy.max_failure_ratio
+
+
+def passed(facts: Facts, one: Instance, now: datetime, for_s: float = 0.0) -> bool:
+    """Say whether an instance on trial has been up for some time, or need not be."""
+    long_enough = (
+        not for_s or one.up_at is None or not one.live or now >= one.up_at + timedelta(seconds=for_s)
+    )
+    return (one.up and long_enough) or tolerated(facts, one)
+
+
+def through(facts: Facts, now: datetime) -> bool:
+    """Say whether all that is not held back has been replaced, and works."""
+    if facts.missing or any(one.new or one.beside for one in facts.instances if not one.retired):
+        return False
+    return all(passed(facts, one, now, facts.policy(one.name).monitor_s) for one in facts.on_trial)

@@ -1,0 +1,89 @@
+"""The course of an update as a whole: it goes back, pauses or ends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import datetime, timedelta
+
+from deployments.engine.facts import Facts, Instance, Uncommitted, Unplaced, Update
+from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, Widen
+from deployments.engine.rules import placing, turns, wording
+from deployments.engine.rules.retiring import may_move
+from deployments.ensemble.model import PAUSE
+from deployments.rules.reasons import Line, not_placed
+from deployments.rules.states import GOING_BACK, Desired, UpdateState
+from node.pages.rules.formats import span
+
+
+def judge(facts: Facts, now: datetime) -> Iterator[Action]:
+    """Give an update up if one of its instances fails, has no place, or takes too long."""
+    update = facts.update
+    if update is None or update.state is UpdateState.HALTED:
+        return
+    # An instance that a node or site has lost, or has not committed, is placed again.
+    tried = (one for one in facts.on_trial if one.desired is not Desired.HOLD and not may_move(one))
+    if failed := [one for one in tried if turns.has_failed(one) and not turns.tolerated(facts, one)]:
+        ended = [one for one in failed if not one.live]
+        yield _give_up(
+            facts, update, wording.unfit(failed[0]), wording.failure_lines(facts, ended), failed[0]
+        )
+    elif update.state is not UpdateState.PAUSED and now > _deadline(facts, update):
+        unready = [one for one in facts.on_trial if not one.up]
+        lines = tuple(wording.unready_line(facts, one, update.patience_s) for one in unready)
+        why = lines[0]["message"] if lines else facts.reason or "it has made no progress"
+        begun = next((one for one in unready if not one.new), None)
+        yield _give_up(facts, update, f"not ready within {span(update.patience_s)}: {why}", lines, begun)
+    elif isinstance(bids := facts.bidding, Unplaced):
+        if not update.anywhere and not placing.former_homes(facts).keys().isdisjoint(bids.nodes):
+            yield Widen(f"{', '.join(bids.nodes)} cannot be placed where it ran")
+        elif update.state is UpdateState.ROLLING:
+            yield _give_up(facts, update, not_placed(bids.nodes, bids.lines), bids.lines, None)
+    elif isinstance(bids, Uncommitted) and bids.final and not update.back:
+        yield _give_up(facts, update, f"commit refused: {bids.detail}", bids.lines, None)
+
+
+def _deadline(facts: Facts, update: Update) -> datetime:
+    """Return until when the next instance has to be up. Each one that is gives the others time again."""
+    moments = [update.changed_at]
+    for one in facts.on_trial:
+        if one.up and one.up_at is not None:
+            policy = facts.policy(one.name)
+            moments.append(one.up_at + timedelta(seconds=max(policy.delay_s, policy.monitor_s)))
+    return max(moments) + timedelta(seconds=update.patience_s)
+
+
+def _give_up(
+    facts: Facts, update: Update, why: str, lines: tuple[Line, ...], failed: Instance | None
+) -> OnUpdate:
+    if update.back:
+        return Conclude(f"{update.reason}; going back has failed, too: {why}", GOING_BACK[update.state])
+    if failed is not None and facts.policy(failed.name).failure_action == PAUSE:
+        return Pause(why, UpdateState.HALTED, lines, failed)
+    return GoBack(why, UpdateState.UNDOING, lines, failed)
+
+
+def conclude(facts: Facts, now: datetime) -> Iterator[Action]:
+    """End an update whose instances all work, or pause it after its canaries."""
+    update = facts.update
+    if update is None or update.state in (UpdateState.PAUSED, UpdateState.HALTED):
+        return
+    if not turns.through(facts, now):
+        return
+    if update.back:
+        yield Conclude(update.reason, GOING_BACK[update.state])
+    elif update.canary:
+        yield Pause("its canaries are up", UpdateState.PAUSED)
+    else:
+        yield Conclude("", UpdateState.DONE)
+
+
+def abandon(facts: Facts, now: datetime) -> Iterator[Action]:
+    """End the update of a deployment that stops. It starts again with the version that was up last."""
+    if (update := facts.update) is None:
+        return
+    if update.back:
+        yield Conclude(update.reason, GOING_BACK[update.state])
+    else:
+        why = facts.failure or "the deployment was stopped"
+        yield GoBack(why, UpdateState.CANCELLING)
+        yield Conclude(why, UpdateState.CANCELLED)
