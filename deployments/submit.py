@@ -30,6 +30,7 @@ from deployments.quota.services import enforce, limits_of
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART
+from deployments.rules.names import name_of as name_of
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.confinement import refuse_forbidden
 from deployments.services.stop import ADVANCE as ADVANCE
@@ -42,8 +43,6 @@ from deployments.volume.told import volumes_told
 from node.models import Node
 from node.peers.services.host import host_up
 from node.wake import wake
-
-NAME_MAX = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,11 +175,6 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     config = given.parsed.required()
     may_be_apart = len(config.nodes) > 1 and _others_asked(owner, config)
     return (*given.parsed.doubts, MAY_BE_APART) if may_be_apart else given.parsed.doubts
-
-
-def name_of(config: Ensemble, asked: str = "") -> str:
-    """Return the name that a deployment of the ensemble gets."""
-    return (asked or config.metadata.get("name") or ", ".join(config.allocations))[:NAME_MAX]
 
 
 def _others_asked(owner: Identity, config: Ensemble) -> bool:

@@ -6,8 +6,18 @@ done.errors           # why there is no ensemble, each with its line
 done.not_carried      # what the ensemble lacks or says differently, each with its line
 """
 
-from deployments.translate.compose import services_of, translate
+from deployments.translate.compose import Outline, outline, services_of, translate
 from deployments.translate.notes import LEFT_OUT, Files, Folders, Translation
 from deployments.translate.project.variables import variables_at
 
-__all__ = ["LEFT_OUT", "Files", "Folders", "Translation", "services_of", "translate", "variables_at"]
+__all__ = [
+    "LEFT_OUT",
+    "Files",
+    "Folders",
+    "Outline",
+    "Translation",
+    "outline",
+    "services_of",
+    "translate",
+    "variables_at",
+]

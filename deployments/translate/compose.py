@@ -6,6 +6,7 @@ import re
 import unicodedata
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
+from dataclasses import dataclass
 from difflib import get_close_matches
 from itertools import accumulate
 from typing import Any
@@ -100,6 +101,36 @@ def translate(
         return _refused(Notes(), [*notes.errors[:MAX_PROBLEMS], fault.problem])
 
 
+@dataclass(frozen=True, slots=True)
+class Outline:
+    """The name of a project, and its services of all profiles."""
+
+    name: str
+    services: tuple[str, ...]
+
+
+def outline(
+    files: Sequence[Named], *, project: str, variables: Variables[str, str], contents: Contents
+) -> Outline | None:
+    """Return the outline of compose files, or None if they cannot be read. Faults within a service do not matter."""
+    notes = Notes()
+    try:
+        tree = Project(notes, contents).model(files, variables)
+    except TooMuch:
+        return None
+    if tree is None:
+        return None
+    services = tree.items.get("services")
+    names = tuple(services.items) if isinstance(services, Mapping) else ()
+    return Outline(_names(Part(notes, "", tree), project, variables)[1], names)
+
+
+def _names(top: Part, project: str, variables: Variables[str, str]) -> tuple[str, str]:
+    """Return the name of a project as it is written, and as compose shortens it."""
+    called = unicodedata.normalize("NFC", variables.get(PROJECT_NAME) or top.text("name") or project)
+    return called, _PROJECT.sub("", called.lower()).strip("_-")
+
+
 def _translated(
     top: Part,
     project: str,
@@ -110,8 +141,7 @@ def _translated(
     numbers: Numbers,
 ) -> Translation:
     notes = top.notes
-    called = unicodedata.normalize("NFC", variables.get(PROJECT_NAME) or top.text("name") or project)
-    plain = _PROJECT.sub("", called.lower()).strip("_-")
+    called, plain = _names(top, project, variables)
     sources = Sources(notes, plain, own_prefix(called, plain))
     sources.read(top)
     carried.read(top, variables)

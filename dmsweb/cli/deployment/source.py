@@ -15,11 +15,13 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.ensemble.parse import parse
 from deployments.ensemble.problems import Problem
-from deployments.translate import LEFT_OUT, Translation, services_of, variables_at
+from deployments.rules.names import NAME_MAX, name_of
+from deployments.translate import LEFT_OUT, Outline, Translation, outline, services_of, variables_at
 from deployments.translate.allowed import allowance_of
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.translate import converted, project_of, read_compose
+from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
 from dmsweb.cli.deployment.validate import ensemble_text, warned
 from dmsweb.cli.files.luggage import Luggage
 from node.allowance.rules import EVERYBODY, covers
@@ -78,8 +80,9 @@ def text_of(
     `luggage` gets what must be uploaded before the ensemble is deployed.
     """
     variables = _variables(source)
-    env_files = source.env_files or _env_files(os.environ)
     files = source.files or _found(session, variables)
+    if not files:
+        raise click.UsageError("name the file with -f; this folder has no compose file")
     try:
         content = read_compose(files[0])
     except Refusal:
@@ -91,15 +94,12 @@ def text_of(
         return text, warned(session, files[0], text, strict=strict)
     profiles = source.profiles or [one.strip() for one in variables.get("COMPOSE_PROFILES", "").split(",")]
     folder = project_of(files[0])
-    if not source.files and not env_files and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
-        # The variables of this folder come before those beside the file.
-        env_files = tuple(str(path / DOTENV) for path in (folder, Path.cwd()) if (path / DOTENV).is_file())
     convert = partial(
         converted,
         files,
         folder,
         profiles=[one for one in profiles if one],
-        env_files=env_files,
+        env_files=_dotenvs(source, folder),
         content=content,
         luggage=luggage,
     )
@@ -113,14 +113,43 @@ def text_of(
     return _told(session, files, done, strict=strict)
 
 
+def outline_here(session: Session) -> Outline | None:
+    """Return the name and the services of the project that `deploy` takes without -f; None if there is none."""
+    source = Source(())
+    files = _found(session, _variables(source))
+    if not files:
+        return None
+    folder = project_of(files[0])
+    read = [(name, read_compose(name)) for name in files]
+    variables = _read_variables(_dotenvs(source, folder), folder)
+    found = outline(read, project=folder.name, variables=variables, contents=contents(folder))
+    if found is not None and found.name:
+        return replace(found, name=found.name[:NAME_MAX])
+    # The whole translation says what is wrong, or names a project whose own name has no Latin letter.
+    ensemble = parse(text_of(session, source, strict=False)[0]).required()
+    return Outline(name_of(ensemble), tuple(ensemble.allocations))
+
+
+def _dotenvs(source: Source, folder: Path) -> tuple[str, ...]:
+    """Return the files with the variables of the project in `folder`; none stands for the `.env` there."""
+    named = source.env_files or _env_files(os.environ)
+    if not source.files and not named and (Path.cwd() / DOTENV).is_file() and folder != Path.cwd():
+        # The variables of this folder come before those beside the file.
+        return tuple(str(path / DOTENV) for path in (folder, Path.cwd()) if (path / DOTENV).is_file())
+    return named
+
+
 def _env_files(environ: Mapping[str, str]) -> tuple[str, ...]:
     return tuple(filter(None, environ.get("COMPOSE_ENV_FILES", "").split(",")))
 
 
 def _variables(source: Source) -> Mapping[str, str]:
     """Return the variables that say which files and profiles count: the caller's, then those of `.env`."""
-    named = source.env_files or _env_files(os.environ)
     folder = project_of(source.files[0]) if source.files else Path.cwd()
+    return _read_variables(source.env_files or _env_files(os.environ), folder)
+
+
+def _read_variables(named: Sequence[str], folder: Path) -> Mapping[str, str]:
     if not named and (folder / DOTENV).is_file():
         named = (str(folder / DOTENV),)
     return variables_at([(name, read_compose(name)) for name in named], os.environ)
@@ -137,7 +166,7 @@ def _found(session: Session, variables: Mapping[str, str]) -> tuple[str, ...]:
                 session.output.log(f"{there[0]} is used, not {', '.join(there[1:])}")
             others = [str(folder / name) for name in OVERRIDES if (folder / name).is_file()]
             return (there[0], *others[:1])
-    raise click.UsageError("name the file with -f; this folder has no compose file")
+    return ()
 
 
 def _told(
