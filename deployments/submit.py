@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import uuid
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
@@ -70,6 +70,12 @@ def read_given(ensemble: str | Mapping[str, Any], *, strict: bool = False) -> Gi
     return given
 
 
+def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]:
+    """Return the ensemble as a version stores it, with what the site adds for its owner, and notices about that."""
+    config = with_images(owner, with_logins(owner, ensemble))
+    return bound_runtime(owner, volumes_adopted(owner, config))
+
+
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
     """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
     if allowances_needed(ensemble_document(ensemble)) and not _others_asked(owner, ensemble):
@@ -112,16 +118,16 @@ def deployment_submit(
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config = with_images(owner, with_logins(owner, given.parsed.required()))
+    config = given.parsed.required()
+    if max_runtime_s is not None:
+        asked_ns = max(1, int(max_runtime_s * 10**9))
+        config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
+    config, bounded = completed(owner, config)
     refuse_unready(owner, node, config)
     seconds = deadline_seconds(deadline_s)
     wait_s = _queue_seconds(queue_s) if queue else None
     if queue:
         refuse_full(node, owner)
-    if max_runtime_s is not None:
-        asked_ns = max(1, int(max_runtime_s * 10**9))
-        config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
-    config, bounded = bound_runtime(owner, volumes_adopted(owner, config))
     called = name_of(config, name)
     if not replace_same:
         refuse_second_writer(owner, called, config)
@@ -156,10 +162,7 @@ def deployment_submit(
             updated_at=now,
         )
         record(deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status)
-        for text in bounded:
-            record(deployment, EventKind.NOTICE, text)
-        for text in notices(given.parsed):
-            record(deployment, EventKind.NOTICE, text, in_vain=True)
+        notices_record(deployment, bounded, given.parsed)
         for told in volumes:
             record(deployment, EventKind.NOTICE, told.sentence, volume=told.document())
         succession_record(deployment, before)
@@ -201,6 +204,14 @@ def _queue_seconds(requested: float | None) -> float:
             hint=f"give more than 0 and at most {NUMBERS.queue_wait_max_s:g} seconds",
         )
     return seconds
+
+
+def notices_record(deployment: Deployment, added: Iterable[str], parsed: Parsed | None) -> None:
+    """Say on the timeline what the site has added to a version, and which of its members have no effect."""
+    for text in added:
+        record(deployment, EventKind.NOTICE, text)
+    for text in notices(parsed) if parsed else ():
+        record(deployment, EventKind.NOTICE, text, in_vain=True)
 
 
 def notices(parsed: Parsed) -> list[str]:

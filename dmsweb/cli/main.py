@@ -80,6 +80,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "Run one command, show its log and return its exit code.",
     ),
     "deploy": ("dmsweb.cli.deployment.deploy:deploy", "Deploy an ensemble."),
+    "apply": ("dmsweb.cli.change.apply:apply", "Create a deployment, or change it to its next version."),
     "ask-above": (
         "dmsweb.cli.accounts.price:ask_above",
         "Set the price above which you are asked before something is deployed.",
@@ -171,6 +172,7 @@ VERBS: dict[str, tuple[str, str]] = {
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
     "Deploy": "run deploy plan ask-above validate translate vm",
+    "Change": "apply",
     "Look": "get show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
     "Use what runs": "exec cp open publish forward",
@@ -185,7 +187,7 @@ SECTIONS = {
 WORDS_OF_OTHER_TOOLS = {
     **dict.fromkeys(("ps", "ls", "list", "deployments"), "get deployments"),
     **dict.fromkeys(("nodes", "node", "machines"), "get nodes"),
-    **dict.fromkeys(("apply", "create", "submit"), "deploy"),
+    **dict.fromkeys(("create", "submit"), "deploy"),
     **dict.fromkeys(("rm", "remove"), "delete"),
     "attach": "exec",
     "describe": "show",

@@ -88,6 +88,9 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/share/leave": "leave the shared {ID:deployment}",
     "/dms/node/deployment/shutdown": "stop {ID:deployment}",
     "/dms/node/deployment/start": "start {ID:deployment} again",
+    "/dms/node/deployment/update": "change {EnsembleID:deployment}",
+    "/dms/node/deployment/update/cancel": "cancel the update of {ID:deployment}",
+    "/dms/node/deployment/update/promote": "promote the update of {ID:deployment}",
     "/dms/node/deployment/team": Either(
         "Team", "", "share {ID:deployment} with {Team:team}", "stop sharing {ID:deployment} with a team"
     ),

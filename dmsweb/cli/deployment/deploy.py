@@ -92,13 +92,25 @@ def deploy(
         payload["QueueSeconds"] = queue_for
     if replace:
         payload["Replace"] = True
+    submit(session, payload, warnings, yes=yes, timeout=timeout if wait else None)
+
+
+def submit(
+    session: Session,
+    payload: dict[str, Any],
+    warnings: list[dict[str, str | int]],
+    *,
+    yes: bool,
+    timeout: float | None,
+) -> None:
+    """Create a deployment whose files are uploaded, and say how it goes on. With a `timeout`, wait for it."""
     accepted = call_agreed(session, "/dms/node/deployment/new", payload, yes=yes)
     deployment_id, told = accepted["EnsembleID"], {"volumes": accepted.get("Volumes", [])}
     for old in accepted.get("Replaced", ()):
         session.output.log(f"{old[:8]} ends once the new deployment is prepared, and not if that fails")
     tell_volumes(session, told["volumes"])
     told["public"] = tell_public(session, accepted)
-    if not wait:
+    if timeout is None:
         warnings += tell_placement(session, accepted.get("Warnings", []))
         answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told
         session.show(

@@ -39,6 +39,5 @@ def test_a_token_for_a_deployment_makes_nothing_new_and_leaves_the_machine_alone
 
 def test_what_is_listed_as_of_a_deployment_is_there():
     paths = [entry.path for entry in REGISTRY]
-    later = {"/dms/node/deployment/update"}
-    for listed in set(OF_A_DEPLOYMENT) - later:
+    for listed in OF_A_DEPLOYMENT:
         assert any(path == listed or path.startswith(listed + "/") for path in paths), listed

@@ -53,6 +53,7 @@ D: /dms/node/allocation/inbox/start
 V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
 V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share
+D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
 D: /dms/node/deployment/start /dms/node/deployment/team /dms/node/vm/start/custom /dms/node/vm/stop
 D: /dms/node/deployment/files/git
@@ -247,6 +248,7 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
+OWNER: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
 ACTED: api/v1/audit/ audit/

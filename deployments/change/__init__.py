@@ -1,0 +1,1 @@
+"""Changes of deployments: the next version, its difference, and the history."""

@@ -1,0 +1,1 @@
+"""Commands that change a deployment, and show its versions."""
