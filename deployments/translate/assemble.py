@@ -153,6 +153,9 @@ def _allocation(service: Service, names: dict[str, list[str]], aliases: list[str
         found["healthcheck"] = service.health
     if service.volumes:
         found["volume"] = service.volumes
+    if service.replicas > 1:
+        found["copy_of"] = names[service.name][0].rpartition("-")[0]
+    found |= service.updates
     return found | (service.restarts.of_task() if service.task else service.restarts.of_service())
 
 

@@ -26,6 +26,7 @@ from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
+from deployments.translate.updates import read_updates
 
 # The member in which a service says what only this program reads, and the node of a service that names none.
 OWN, NODE = "x-dms", "node1"
@@ -60,6 +61,7 @@ class Service:
     depends_on: dict[str, tuple[str, Mark]]
     node: str
     replicas: int
+    updates: dict[str, dict[str, str]]
     # Further names by which others find it.
     aliases: list[str] = field(default_factory=list)
     # The names by which this service calls others: (service, name).
@@ -102,6 +104,7 @@ def read_service(
         depends_on=_depends_on(service, links),
         node=_node(service),
         replicas=replicas,
+        updates=read_updates(deploy),
         aliases=_aliases(service),
         links=links,
     )

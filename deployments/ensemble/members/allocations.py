@@ -14,6 +14,7 @@ from deployments.ensemble.members.lifetime import SCHEMA as RESTART
 from deployments.ensemble.members.lifetime import read_max_runtime, read_ready_when, read_restart, read_retry
 from deployments.ensemble.members.resources import SCHEMA as RESOURCES
 from deployments.ensemble.members.resources import read_resources
+from deployments.ensemble.members.updates import ROLLBACK, UPDATE, read_update
 from deployments.ensemble.members.volumes import SCHEMA as VOLUME
 from deployments.ensemble.members.volumes import read_volumes
 from deployments.ensemble.model import (
@@ -68,6 +69,9 @@ MEMBERS: fragments.Schema = {
     "retry": fragments.COUNT | {"description": "task: how often it is run again after a failure"},
     "max_runtime": fragments.duration("the longest time that it may run"),
     "results": fragments.items(fragments.TEXT, "files and folders that the site keeps when it ends"),
+    "copy_of": fragments.text("the service of which it is one copy", LABEL.pattern),
+    "update": UPDATE,
+    "rollback": ROLLBACK,
 }
 SCHEMA = fragments.members(MEMBERS, "one workload", "type", "executor", "resources", "execution")
 ALLOCATION = Shape("an allocation", MEMBERS.keys(), {"dnsname": "dns_name", "health_check": "healthcheck"})
@@ -133,11 +137,22 @@ def read_allocation(
         max_runtime_ns=read_max_runtime(top),
         ready_when=read_ready_when(top, kind),
         results=_results(top, executor),
+        copy_of=_copy_of(top),
+        update=read_update(top, "update"),
+        rollback=read_update(top, "rollback"),
     )
     # The network of another allocation exists only once that runs.
     if spec.network_of and spec.network_of not in spec.depends_on:
         spec = replace(spec, depends_on=(*spec.depends_on, spec.network_of))
     return spec
+
+
+def _copy_of(top: Fields) -> str:
+    name = top.text("copy_of")
+    if name and not LABEL.fullmatch(name):
+        hint = "letters, digits and inner hyphens, at most 63"
+        top.error("copy_of", f"{name[:80]!r} is no name for a service", hint)
+    return name
 
 
 def _recovery(execution: Execution) -> str:

@@ -16,6 +16,7 @@ from deployments.ensemble.members import (
     nodes,
     resources,
     root_members,
+    updates,
     volumes,
 )
 from deployments.ensemble.problems import Report
@@ -52,6 +53,7 @@ def names_in(cell: str) -> list[str]:
     [
         ("Root", root_members.SCHEMA),
         ("Allocation", allocations.SCHEMA),
+        ("Update and rollback", updates.UPDATE),
         ("Health check", healthcheck.SCHEMA),
         ("Volumes", volumes.SCHEMA),
         ("Node", nodes.SCHEMA),
