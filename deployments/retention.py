@@ -11,6 +11,7 @@ from deployments.allocation.services.samples import samples_forget
 from deployments.exec.services import execs_forget
 from deployments.open.visits import visits_forget
 from deployments.removal import deployments_forget
+from deployments.rules.states import TRANSFER_OPEN
 from deployments.usage.services import usage_sweep
 
 RULES: list[Rule] = [
@@ -119,6 +120,13 @@ RULES: list[Rule] = [
         model="deployments.Visit",
         why="unused tickets are deleted within minutes, visits two weeks after they began",
         by=visits_forget,
+    ),
+    Aged(
+        model="deployments.Transfer",
+        why="one for each copy of a volume, until some months after its end",
+        moment="changed_at",
+        kept_s=NUMBERS.event_retention_s,
+        only=~Q(state__in=sorted(TRANSFER_OPEN)),
     ),
     Stays(model="deployments.QueueGroup", why="one for each person and team that has used the site"),
     Stays(model="deployments.PriceLimit", why="one for each person who has set a limit"),

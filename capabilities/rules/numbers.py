@@ -324,6 +324,11 @@ class Numbers(BidNumbers):
     volume_remote_s: float = 30.0  # between two questions to a site about the volumes that it has of this one
     volume_rooted_s: float = 600.0  # for a container that reads folders which this process may not read
     volume_walk_s: float = 1.0  # a measurement of a volume that takes longer continues in its own thread
+    transfer_again_s: float = 30.0  # at least, between two passes of a copy that has caught up
+    transfer_retry_s: float = 3.0  # after a pass that could not go on
+    transfer_silent_s: float = 60.0  # another site may not answer for so long during a pass
+    transfer_patience_s: float = 86_400.0  # a copy without progress is given up, and deleted
+    transfers_at_once: int = 4
     vm_images_max_count: int = 2_000  # names of disk images
     vm_images_max_bytes: int = 128 * (1 << 30)
     images_max_bytes: int = 512 * (1 << 30)  # of the container images that are in use on a node

@@ -18,6 +18,7 @@ from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part, Share
 from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
+from deployments.models.transfer import Transfer
 from deployments.models.usage import UsageHour
 from deployments.models.version import Update, Version
 from deployments.models.vm import VmImage
@@ -46,6 +47,7 @@ __all__ = [
     "Secret",
     "Share",
     "Sharing",
+    "Transfer",
     "Update",
     "UsageHour",
     "Version",

@@ -77,6 +77,18 @@ class UpdateState(StrEnum):
     SUPERSEDED = "superseded"  # a newer one came before its end
 
 
+class TransferState(StrEnum):
+    """How far the copying of a volume is."""
+
+    COPYING = "copying"
+    CAUGHT_UP = "caught_up"  # little is left, and further passes keep it so
+    FINISHING = "finishing"  # nothing writes to the source any more
+    DONE = "done"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+TRANSFER_OPEN = frozenset({TransferState.COPYING, TransferState.CAUGHT_UP, TransferState.FINISHING})
 # The states in which an update goes back, each with the one in which it then ends.
 GOING_BACK: Mapping[UpdateState, UpdateState] = MappingProxyType(
     {UpdateState.UNDOING: UpdateState.UNDONE, UpdateState.CANCELLING: UpdateState.CANCELLED}

@@ -119,6 +119,7 @@ def places_of(
         beside = unfinished_called(owner, called).exclude(pk__in=[key, *predecessors])
         unnamed &= ~Q(deployment_key__in=beside.values("pk"))
     found = Volume.objects.filter(Q(name__in=wanted) | unnamed, owner=owner, delete_wanted=False)
+    found = found.filter(incoming_at=None)
     rows = list(found.select_related("node").order_by(F("mounted_at").desc(nulls_last=True), "pk"))
     rows += _about_to_begin(owner, wanted - {row.name for row in rows})
     places = {}

@@ -7,6 +7,7 @@ from typing import Final
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.rules.states import TRANSFER_OPEN
 from deployments.rules.users import Users
 from deployments.volume.remote.selectors import only_listed
 from deployments.volume.selectors import users_seen
@@ -31,12 +32,15 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     if why := only_listed(node):
         hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
         raise Refusal("older_release", why, status=409, hint=hint)
+    if copying := row.transfers.filter(state__in=TRANSFER_OPEN).first():
+        text = f"volume {row.name} is being copied to {copying.target.name}"
+        raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
     if row.missing_at and not node.site:
         volume_gone(row)
         return
     # Each person who used a disputed volume has a row of it.
     rows = list(Volume.objects.filter(node=node, stored_as=row.stored_as)) if row.disputed else [row]
-    found = [] if row.missing_at else list(users_seen(rows, asker).values())
+    found = [] if row.missing_at or row.incoming_at else list(users_seen(rows, asker).values())
     users = Users([key for one in found for key in one.allocations], others=sum(one.others for one in found))
     if users or not all(map(volume_delete_ask, rows)):
         raise Refusal(

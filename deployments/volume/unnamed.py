@@ -36,7 +36,7 @@ WORD_MAX = 30
 
 
 class VolumeBusy(Exception):
-    """An allocation that is being stopped still has the volume. The text says which."""
+    """An allocation that is being stopped still has the volume, or it is a half-made copy. The text says which."""
 
 
 def name_for(deployment: str, allocation: str, path: str, number: int = 1) -> str:

@@ -30,6 +30,8 @@ class Volume(Recorded):
         "measured_at",
         "mounted_at",
         "missing_at",
+        "incoming_at",
+        "copy_key",
         "last_allocation",
         "deployment_key",
     )
@@ -80,6 +82,12 @@ class Volume(Recorded):
         blank=True,
         help_text="Its files are gone since then. Nothing mounts it until they are back.",
     )
+    incoming_at = models.DateTimeField(
+        null=True,
+        blank=True,
+        help_text="It is a half-made copy, on which the work last began then. Nothing mounts it.",
+    )
+    copy_key = models.CharField(max_length=32, blank=True, help_text="The transfer that has copied to it.")
     stored_as = models.CharField(max_length=128, blank=True, help_text="On another site: its name there.")
     disputed = models.BooleanField(
         default=False, help_text="On another site: several people used it, and each has a row of it."

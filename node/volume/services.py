@@ -98,8 +98,8 @@ def volumes_of(owners: Iterable[Identity]) -> dict[int, int]:
 
 
 def volumes_due(node: Node, *, busy_before: datetime, idle_before: datetime) -> list[Volume]:
-    """Return the volumes to measure: often those that allocations write to, the others now and then."""
-    old = Q(measured_at__lt=busy_before) & ~Q(charges={}) | Q(measured_at__lt=idle_before)
+    """Return the volumes to measure: often those that are being written to, the others now and then."""
+    old = Q(measured_at__lt=busy_before) & ~Q(charges={}, incoming_at=None) | Q(measured_at__lt=idle_before)
     return list(
         Volume.objects.filter(old | Q(measured_at=None), node=node, delete_wanted=False, missing_at=None)
     )
@@ -123,7 +123,7 @@ def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: dat
             volume_back(row)
         elif row.name.startswith(".") or row.owner_id is None:
             volume_gone(row)  # no ensemble can name it
-        elif not row.charges and row.created_at < looked_at:
+        elif not row.charges and not row.incoming_at and row.created_at < looked_at:
             volume_missing(row, looked_at)
 
 

@@ -73,7 +73,7 @@ from workers.health.runner import ALARM
 from workers.image.cleaning import with_room
 from workers.log.source import keep_logs
 from workers.secret.fetching import Awaited, with_secrets
-from workers.volume.services import SIZES, volume_awaited
+from workers.volume.services import SIZES, copy_awaited, volume_awaited
 from workers.volume.unnamed import UnnamedVolumes, volumes_rescued
 
 # The exit code of a process that was killed.
@@ -121,7 +121,7 @@ def _start_claimed(allocation: Allocation) -> None:
             allocation_prepared(allocation)
             advance(allocation.deployment_id)
         return
-    if other := writer_ending(allocation):
+    if other := writer_ending(allocation) or copy_awaited(allocation):
         # A database must not open files that the one before still writes while it shuts down. The sweep tries again.
         let_go(allocation, progress=f"waits until {other}")
         return

@@ -8,11 +8,9 @@ from typing import Final
 from capabilities.rules.full_disk import free_bytes
 from capabilities.rules.numbers import NUMBERS
 from deployments.models import Allocation
-from deployments.volume.selectors import disk_quota
+from deployments.volume.room import rooms_on
 from node.machine.rules.quantities import show_bytes
-from node.machine.services.ledger import ledger
 from node.models import Volume
-from node.selectors import onboarded
 from workers.browse.unpacker import Room
 from workers.volume.limits import most_of
 
@@ -34,14 +32,7 @@ def room_of(volume: Volume, folder: Path) -> Room:
     if writers := Allocation.objects.filter(pk__in=volume.charges, status=Allocation.Status.RUNNING):
         rooms += [room_in(one) for one in writers]
     else:
-        used, quota = disk_quota(volume.owner)
-        if quota is not None:
-            left = max(0, quota - used)
-            rooms.append((left, f"the owner's quota leaves room for {show_bytes(left)}"))
-        if onboarded(volume.node) is not None:
-            view = ledger(volume.node)
-            left = view.free.disk_bytes + view.spare_bytes
-            rooms.append((left, f"{volume.node.name} offers no more than {show_bytes(left)} of free disk"))
+        rooms += rooms_on(volume.node, volume.owner)
     free = free_bytes(folder)
     if free is not None:
         left = max(0, free - NUMBERS.home_min_free_bytes)

@@ -11,7 +11,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from datetime import timedelta
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.models import Allocation
 from deployments.rules import states
+from deployments.volume.unnamed import VolumeBusy
 from node.models import Node, Volume
 from node.volume.people import name_parts
 from node.volume.services import (
@@ -123,6 +124,8 @@ class Sizes:
                 name=mount.source.name,
                 now=now,
             )
+            if row.incoming_at:  # the copying has begun since `copy_awaited`
+                raise VolumeBusy(f"the volume {name_parts(row.name)[0]} is copied")
             if not mount.read_only:
                 if (row.measured_at is None or mount.new) and row.pk not in self._slow:
                     self.measure(row, within_s=NUMBERS.volume_walk_s)
@@ -166,18 +169,29 @@ SIZES = Sizes()
 
 def volume_awaited(allocation: Allocation) -> str:
     """Return for which volume an allocation has to wait, because its folder is gone; empty if all are there."""
-    names = [one.src for one in allocation.workload.volumes]
-    unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
-    rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
-    for row in rows.filter(Q(name__in=names) | unnamed):
-        name, key = name_parts(row.name) if allocation.deployment.site else (row.name, "")
-        if row.deployment_name and key != allocation.deployment.person:
-            continue
+    for row, name in _needed(allocation, incoming=False):
         if not os.path.lexists(folder_of(settings.DMS_HOME.root, row.folder, row.name)):
             volume_missing(row, timezone.now())
             return f"a volume's files are gone: restore them, or {DMS} volume delete {name}"
         volume_back(row)
     return ""
+
+
+def copy_awaited(allocation: Allocation) -> str:
+    """Return for which half-made copy the start of an allocation has to wait; empty if there is none."""
+    names = [name for _, name in _needed(allocation, incoming=True)]
+    return f"the volume {min(names)} is copied" if names else ""
+
+
+def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
+    """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
+    names = [one.folder for one in allocation.workload.volumes]
+    unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
+    rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
+    for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):
+        name, key = name_parts(row.name) if allocation.deployment.site else (row.name, "")
+        if not row.deployment_name or row.name in names or key == allocation.deployment.person:
+            yield row, name
 
 
 def volume_remove(row: Volume) -> None:

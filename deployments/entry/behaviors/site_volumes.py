@@ -18,7 +18,8 @@ from node.models import Volume
 @behavior(messages.LIST, request=messages.StoredListRequest, response=messages.StoredList)
 def stored_list(call: Call, request: messages.StoredListRequest) -> messages.StoredList:
     """List the volumes that the jobs of the calling site have on this one, with their sizes."""
-    rows = list(stored_for(call.invoker).filter(pk__gt=request.after).order_by("pk")[: messages.AT_ONCE])
+    whole = stored_for(call.invoker).filter(incoming_at=None)
+    rows = list(whole.filter(pk__gt=request.after).order_by("pk")[: messages.AT_ONCE])
     return messages.StoredList(
         volumes=[
             messages.StoredVolume(

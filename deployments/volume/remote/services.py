@@ -57,7 +57,7 @@ def volumes_compare(site: str, listed: Iterable[StoredVolume], asked_at: datetim
         for row in rows:
             if told := there.get((row.node_id, row.stored_as)):
                 _take(row, told, asked_at)
-            elif whole and (row.mounted_at or row.created_at) < asked_at:
+            elif whole and not row.incoming_at and (row.mounted_at or row.created_at) < asked_at:
                 _not_there(row, asked_at)
 
 

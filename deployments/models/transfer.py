@@ -1,0 +1,65 @@
+"""The model of the copying of a volume."""
+
+from __future__ import annotations
+
+import uuid
+
+from django.db import models
+from django.utils import timezone
+
+from deployments.rules.states import TransferState, choices_of
+
+
+class Transfer(models.Model):
+    """The copying of a volume to a node, which may be its own if the copy has another name.
+
+    copying -> caught_up -> finishing -> done. Each of the first three may end as failed or cancelled.
+
+    The engine says when the transfer of an update finishes. Any other finishes once nothing writes to its source, and
+    is caught up again if something begins to.
+    """
+
+    key = models.UUIDField(default=uuid.uuid4, editable=False, help_text="The target knows it by this.")
+    owner = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="transfers")
+    source = models.ForeignKey(
+        "node.Volume",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="transfers",
+        help_text="Empty once it is deleted.",
+    )
+    target = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="transfers")
+    name = models.CharField(max_length=128, help_text="The name of the copy.")
+    replace = models.BooleanField(default=False, help_text="A volume of that name there becomes the copy.")
+    copy = models.ForeignKey(
+        "node.Volume",
+        null=True,
+        blank=True,
+        on_delete=models.SET_NULL,
+        related_name="+",
+        help_text="Empty until the target has agreed.",
+    )
+    update = models.ForeignKey(
+        "deployments.Update", null=True, blank=True, on_delete=models.SET_NULL, related_name="transfers"
+    )
+    moves = models.BooleanField(default=False, help_text="It was opened for an update.")
+    state = models.CharField(
+        max_length=10, choices=choices_of(TransferState), default=TransferState.COPYING.value, db_index=True
+    )
+    total_bytes = models.BigIntegerField(default=0, help_text="The content of the source's files.")
+    sent_bytes = models.BigIntegerField(default=0, help_text="The content that all passes have sent.")
+    final_bytes = models.BigIntegerField(
+        default=0, help_text="What has travelled in the last pass: content, lists of files, and hashes."
+    )
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    changed_at = models.DateTimeField(default=timezone.now, editable=False, help_text="Its last progress.")
+    due_at = models.DateTimeField(default=timezone.now, help_text="The sweep sends its task from then on.")
+    reason = models.TextField(blank=True, help_text="Why it waits, or has failed.")
+    left_out = models.TextField(blank=True, help_text="What the copy does not have, such as sockets.")
+
+    class Meta:
+        ordering = ["created_at", "pk"]
+
+    def __str__(self) -> str:
+        return f"copy {self.name} on {self.target.name}"
