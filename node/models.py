@@ -189,7 +189,7 @@ class Reservation(models.Model):
 
     A line is committed (the original says locked) and becomes allocated when the allocation starts. It is deleted
     when it is released. A committed line expires by itself. A line with `predecessors` shares their room, and stays
-    committed while one of them has a line on the node.
+    committed while one of them has a line on the node. The same holds for its `lenders`.
     """
 
     class State(models.TextChoices):
@@ -211,6 +211,11 @@ class Reservation(models.Model):
     expires_at = models.DateTimeField(null=True, blank=True, help_text="Only while committed.")
     predecessors = models.JSONField(
         default=list, blank=True, help_text="Ids of the deployments in whose room it was committed."
+    )
+    lenders = models.JSONField(
+        default=list,
+        blank=True,
+        help_text="Ids of the lines of its own deployment in whose room it was committed.",
     )
 
     def __str__(self) -> str:

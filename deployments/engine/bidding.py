@@ -10,7 +10,7 @@ from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import bidding, rounds
-from deployments.bids.services.predecessors import replaced_by
+from deployments.bids.services.predecessors import beside_own, replaced_by
 from deployments.engine.facts import Bidding, Facts, Machine, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -18,6 +18,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.services.choice import round_decide
 from deployments.placement.services.commit import commit_placement
+from deployments.placement.services.neighbours import Change
 from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
@@ -37,6 +38,16 @@ PREPARE_NETWORK = "workers.tasks.execute.prepare"
 def won_by(providers: Mapping[str, Node]) -> Won:
     """Return the end of a round in which each ensemble node got its node."""
     return Won({name: Machine(id=one.pk, name=one.name, site=one.site) for name, one in providers.items()})
+
+
+def change_in(facts: Facts) -> Change:
+    """Return which instances give way to new ones. What an update holds back stays."""
+    going = (
+        one.key
+        for one in facts.live
+        if one.retired or (facts.outdated(one) and one.name not in facts.held_back)
+    )
+    return Change(frozenset(going), back=facts.update is not None and facts.update.back)
 
 
 class Bidder:
@@ -90,9 +101,8 @@ class Bidder:
                     succeeds=deployment.name,
                     predecessors=replaced_by(deployment),
                 )
-                rows = commit_placement(
-                    deployment, ensemble, {name: bid.node for name, bid in winners.items()}, self._usage
-                )
+                providers = {name: bid.node for name, bid in winners.items()}
+                rows = commit_placement(deployment, ensemble, providers, self._usage, change=change_in(facts))
                 parts_open(deployment, remote, rows, now)
         except Refusal as refusal:
             lines = tuple(line(one, peer=deployment.orchestrator.name) for one in refusal.reasons)
@@ -145,9 +155,11 @@ class Bidder:
             nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
         deployment.attempt += 1
         Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
-        request, answers = rounds.round_open(
-            deployment, request_of(deployment, ensemble, nodes), self._usage, now, ahead
-        )
+        requested = request_of(deployment, ensemble, nodes)
+        if facts.live:
+            before, outdated = replaced_by(deployment), change_in(facts).outdated
+            requested = beside_own(requested, deployment.owner_id, deployment.pk, before, outdated)
+        request, answers = rounds.round_open(deployment, requested, self._usage, now, ahead)
         if request.closed_at is None:
             wake(rounds.COLLECT, request.pk, queue=NETWORK)
         return request, answers

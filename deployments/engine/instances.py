@@ -21,6 +21,7 @@ from deployments.remote.services.parts import environment_of, note_unkept, parts
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.version.selectors import ensemble_in, wanted_in
 from deployments.volume.places import note_left_behind
+from node.machine.services.ledger import keep
 from node.models import Node
 from node.wake import node_queue, wake
 
@@ -30,7 +31,9 @@ Status = Allocation.Status
 def prepare(rows: QuerySet[Allocation]) -> None:
     """Let instances stand by, and wake the workers that prepare those of this site."""
     rows.update(desired=Desired.STANDBY)
-    for key, node_id in rows.filter(node__site="").values_list("pk", "node_id"):
+    here = dict(rows.filter(node__site="").values_list("pk", "node_id"))
+    keep(here)  # nobody knows how long they wait for their turn
+    for key, node_id in here.items():
         wake(START, key, queue=node_queue(node_id))
 
 

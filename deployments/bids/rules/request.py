@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final
+from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
@@ -167,7 +168,7 @@ class Requested:
 
     `lasts_s`: the seconds after which everything has ended, None if nobody knows. Only who ends soon enough may start
     before the deployments that wait in a provider's queue. `claimant`: for whom this site's nodes seek room; it is not
-    part of the message.
+    part of the message. Nor are `kept_ports`: the node, ensemble node and port for each that its instances keep.
     """
 
     nodes: tuple[RequestedNode, ...]
@@ -175,6 +176,7 @@ class Requested:
     price: Money | None = None
     lasts_s: float | None = None
     claimant: Claimant = ANYBODY
+    kept_ports: frozenset[tuple[UUID, str, int]] = frozenset()
 
     @classmethod
     def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
@@ -230,6 +232,19 @@ class Requested:
             price_of({"price": str(body.get("Price") or "")}),
             runtime_of(body),
         )
+
+    def on(self, node_id: UUID) -> Requested:
+        """Return the request for one node, without the named ports that new instances would share with others there."""
+        if not self.kept_ports:
+            return self
+
+        def rest(asked: RequestedNode) -> RequestedNode:
+            ports = (
+                port for port in asked.static_ports if (node_id, asked.name, port) not in self.kept_ports
+            )
+            return replace(asked, static_ports=tuple(ports))
+
+        return replace(self, nodes=tuple(map(rest, self.nodes)))
 
     def only(self, names: frozenset[str]) -> Requested:
         """Return the request for only the nodes with these names."""

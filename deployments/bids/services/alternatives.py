@@ -57,7 +57,7 @@ def alternatives(
     names, short = set(), False
     fitting = Fitting(node, usage, ahead=ahead, claimant=requested.claimant)
     preferences = OwnerPreferences(node, owner, requested)
-    for asked in requested.nodes:
+    for asked in requested.on(node.pk).nodes:
         if refused := {one["check"] for one in found[asked.name]}:
             if not refused <= told:
                 continue

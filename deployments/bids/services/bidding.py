@@ -85,7 +85,7 @@ def _offers(
 ) -> dict[str, list[Line]]:
     preferences = OwnerPreferences(node, owner, requested, empty=empty)
     found = {}
-    for asked in requested.nodes:
+    for asked in requested.on(node.pk).nodes:
         reasons = _refusals(node, asked, requested.excluded, owner)
         reasons += preferences.reasons(asked)
         reasons += fitting.lacks(

@@ -6,10 +6,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from django.db.models import OuterRef, Subquery
+from django.db.models import OuterRef, Q, Subquery
 
 from capabilities.models import Identity
-from deployments.bids.rules.request import PREDECESSORS_MAX
+from deployments.bids.rules.request import PREDECESSORS_MAX, Requested
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.rules import states
 from node.machine.rules.resources import Gpu, Resources
@@ -26,19 +26,22 @@ def replaced_by(deployment: Deployment) -> list[str]:
     return list(deployment.predecessors) if deployment.running_at is None else []
 
 
-def claimant_of(deployment: Deployment) -> Claimant:
-    """Return a deployment as one that seeks room."""
-    return claimant_for(deployment.owner_id, deployment.pk, replaced_by(deployment))
+def claimant_of(deployment: Deployment, outdated: frozenset[str] = frozenset()) -> Claimant:
+    """Return a deployment as one that seeks room, with the keys of its instances that give way."""
+    return claimant_for(deployment.owner_id, deployment.pk, replaced_by(deployment), outdated)
 
 
-def claimant_for(owner_id: int, deployment_id: str, predecessors: Collection[str]) -> Claimant:
-    """Return the claimant with these predecessors, and with the newest samples of what they use."""
-    if not predecessors:
+def claimant_for(
+    owner_id: int, deployment_id: str, predecessors: Collection[str], outdated: frozenset[str] = frozenset()
+) -> Claimant:
+    """Return the claimant with these predecessors and outdated instances, and the newest samples of what they use."""
+    if not predecessors and not outdated:
         return Claimant(Holder(owner_id, deployment_id))
     newest = AllocationSample.objects.filter(allocation=OuterRef("pk"), attempt=OuterRef("attempt")).order_by(
         "-at"
     )
-    running = Allocation.objects.filter(deployment__in=predecessors, status=Allocation.Status.RUNNING)
+    lending = Q(deployment__in=predecessors) | Q(pk__in=outdated)
+    running = Allocation.objects.filter(lending, status=Allocation.Status.RUNNING)
     samples = AllocationSample.objects.filter(pk__in=running.values(newest=Subquery(newest.values("pk")[:1])))
     in_use = {
         key: Resources(ram_bytes=ram_bytes, gpus=tuple(_vram_in_use(granted or (), sampled)))
@@ -46,7 +49,29 @@ def claimant_for(owner_id: int, deployment_id: str, predecessors: Collection[str
             "allocation_id", "ram_used_bytes", "gpus", "allocation__granted__gpus"
         )
     }
-    return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use))
+    return Claimant(Holder(owner_id, deployment_id), Predecessors(frozenset(predecessors), in_use, outdated))
+
+
+def beside_own(
+    requested: Requested,
+    owner_id: int,
+    deployment_id: str,
+    predecessors: Collection[str],
+    outdated: frozenset[str],
+) -> Requested:
+    """Return the request of a deployment that may have instances here, of which the `outdated` ones give way."""
+    rows = Allocation.objects.filter(deployment=deployment_id, owner=owner_id, node__site="").exclude(
+        ports=[]
+    )
+    staying = rows.exclude(status__in=states.ALLOCATION_TERMINAL).exclude(pk__in=outdated)
+    kept = frozenset(
+        (row.node_id, row.ensemble_node, port.public)
+        for row in staying.only("node", "ensemble_node", "ports")
+        for port in row.bindings
+    )
+    return replace(
+        requested, claimant=claimant_for(owner_id, deployment_id, predecessors, outdated), kept_ports=kept
+    )
 
 
 def _vram_in_use(granted: Sequence[Mapping[str, Any]], sampled: Sequence[Mapping[str, Any]]) -> Iterator[Gpu]:

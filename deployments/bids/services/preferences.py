@@ -28,7 +28,7 @@ class OwnerPreferences:
             used = []
             if not empty:
                 account = account_of(Reservation.objects.filter(node=node, owner=owner), timezone.now())
-                used.append(account.without(account.apart_from(requested.claimant)).held())
+                used.append(account.beside(requested.claimant).held())
                 used.append(Resources(disk_bytes=volumes_bytes(node, owner) + kept_bytes(node, owner=owner)))
             self._facts = Facts(
                 owner=owner.did,

@@ -129,7 +129,7 @@ def _lock(
     now: datetime,
 ) -> None:
     """Reserve what the node offers to another site; turn bids into refusals if that fails."""
-    offered = [asked for asked in requested.nodes if not found[asked.name]]
+    offered = [asked for asked in requested.on(node.pk).nodes if not found[asked.name]]
     for reason in bid_lock(node, request, offered, owner, now, requested.claimant.predecessors):
         for asked in offered:
             found[asked.name].append(line(reason, subject=asked.name, peer=node.name))

@@ -97,6 +97,7 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire new instances that are no longer needed."""
+    staying = [one for one in facts.live if not one.retired and not one.new and not facts.outdated(one)]
 
     def why(one: Instance) -> str:
         before = facts.current.get(one.name, one)
@@ -104,6 +105,8 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
             return "the deployment has another version by now"
         if one.new and one.name in facts.held_back:
             return "the update is paused"
+        if one.new and any(other.name in one.in_way for other in staying if other.round < one.round):
+            return "what it waits for stays by now"
         if one.current:
             return ""
         if before is one or before.retired:

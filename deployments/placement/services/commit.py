@@ -19,14 +19,14 @@ from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
+from deployments.placement.services.neighbours import NO_CHANGE, Change, Neighbours, Placed
 from deployments.rules import states
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import ensemble_in, wanted_in
 from node.machine.services.ledger import Granted, LedgerItem, commit
 from node.models import Node
-from node.volume.people import keeper
 
 
 def commit_placement(
@@ -36,6 +36,7 @@ def commit_placement(
     usage: Mapping[str, Any] | None,
     *,
     attempts: Mapping[str, int] = MappingProxyType({}),
+    change: Change = NO_CHANGE,
 ) -> list[Allocation]:
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
@@ -43,13 +44,15 @@ def commit_placement(
     Raise Refusal with every reason if one commit fails.
     """
     keys = _keys(deployment)
+    wanted = wanted_in(deployment.version_id) if change.outdated else {}
+    neighbours = Neighbours(deployment, wanted, change, first=not keys.attempts)
+    placed: dict[str, Placed] = {}
     items: dict[Node, list[LedgerItem]] = {}
     for node_name, node in providers.items():
         for name in () if node.site else ensemble.nodes[node_name].allocations:
-            items.setdefault(node, []).append(
-                _item(deployment, ensemble, node_name, name, keys.of(node_name, name))
-            )
-    granted = _commit(deployment, items, usage, _until(deployment))
+            placed[name] = Placed.new(keys.of(node_name, name), node.pk, ensemble, node_name, name)
+            items.setdefault(node, []).append(neighbours.item(placed[name]))
+    granted = _commit(deployment, items, usage, _until(deployment), change.outdated)
     depth, limits = levels(ensemble), allocation_limits(ensemble)
     rows = []
     for node_name, node in providers.items():
@@ -80,6 +83,8 @@ def commit_placement(
                 dns_name=spec.dns_name,
                 ports=ports_given(ensemble.nodes[node_name], name, grant.ports) if grant else [],
             )
+            if grant:
+                row.in_way, row.gap = neighbours.in_way(placed[name], grant.ports, grant.lenders)
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
 
@@ -124,9 +129,9 @@ def promise_again(deployment: Deployment, rows: Sequence[Allocation], now: datet
 
 def _commit_rows(deployment: Deployment, rows: Iterable[Allocation], until: datetime) -> dict[str, Granted]:
     items: dict[Node, list[LedgerItem]] = {}
+    neighbours = Neighbours(deployment, {}, NO_CHANGE)
     for row in rows:
-        item = _item(deployment, ensemble_in(row.version_id), row.ensemble_node, row.name, row.pk)
-        items.setdefault(row.node, []).append(item)
+        items.setdefault(row.node, []).append(neighbours.item(Placed.of(row)))
     return _commit(deployment, items, None, until)
 
 
@@ -135,10 +140,11 @@ def _commit(
     items: Mapping[Node, Sequence[LedgerItem]],
     usage: Mapping[str, Any] | None,
     until: datetime,
+    outdated: frozenset[str] = frozenset(),
 ) -> dict[str, Granted]:
     """Write the ledgers' lines, which expire at `until`; a repeated call renews them."""
     granted: dict[str, Granted] = {}
-    predecessors = claimant_of(deployment).predecessors
+    predecessors = claimant_of(deployment, outdated).predecessors
     # Lock the nodes in a fixed order, so that two deployments cannot deadlock.
     for node in sorted(items, key=lambda row: row.pk):
         granted |= commit(
@@ -151,21 +157,6 @@ def _commit(
             predecessors=predecessors,
         )
     return granted
-
-
-def _item(deployment: Deployment, ensemble: Ensemble, node_name: str, name: str, key: str) -> LedgerItem:
-    spec = ensemble.nodes[node_name]
-    # The same owner, names and port inside lead to the same public port, also in a later deployment.
-    same = (keeper(deployment.owner.did, deployment.person), deployment.name, node_name, name)
-    drawn = [port for port in spec.ports_by_allocation.get(name, ()) if not port.public]
-    return LedgerItem(
-        allocation_id=key,
-        resources=needed(ensemble.allocations[name].resources),
-        static_ports=named_ports(spec, name),
-        dynamic_ports=len(drawn),
-        own=not deployment.site,
-        port_names=tuple("\0".join((*same, f"{port.private}/{port.protocol}")) for port in drawn),
-    )
 
 
 def _until(deployment: Deployment) -> datetime:
@@ -191,8 +182,10 @@ def ports_given(spec: NodeSpec, name: str, granted: Iterable[int]) -> list[dict[
     free = list(dict.fromkeys(granted))
     for public in named_ports(spec, name):
         free.remove(public)
+    ports = spec.ports_by_allocation.get(name, ())
+    free = [number for number in free if all(number != port.public for port in ports)]
     return [
         {"public": port.public or free.pop(0), "private": port.private, "protocol": port.protocol}
         | ({"address": port.address} if port.address else {})
-        for port in spec.ports_by_allocation.get(name, ())
+        for port in ports
     ]

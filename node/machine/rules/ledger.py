@@ -38,7 +38,11 @@ STORED: Final = {
 @dataclass(frozen=True, slots=True)
 class LedgerItem:
     """The demand of one allocation. `dynamic_ports`: how many ports the node chooses. `port_names`: their names, which
-    lead to the same ports each time. `own`: for people of the node's own site, who may use other ports."""
+    lead to the same ports each time. `own`: for people of the node's own site, who may use other ports.
+
+    The rest concerns other lines of its deployment. `former_ports`: the numbers that it prefers, or 0. `shares`: the
+    lines whose ports it may have, too. `replaces`: its outdated lines. `beside`: it may run while those do.
+    """
 
     allocation_id: str
     resources: Resources
@@ -46,14 +50,22 @@ class LedgerItem:
     dynamic_ports: int = 0
     own: bool = False
     port_names: tuple[str, ...] = ()
+    former_ports: tuple[int, ...] = ()
+    shares: frozenset[str] = frozenset()
+    replaces: frozenset[str] = frozenset()
+    beside: bool = True
 
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """The grant for one allocation: its resources with the chosen GPUs, and its ports, static ones first."""
+    """The grant for one allocation: its resources with the chosen GPUs, and its ports, static ones first.
+
+    `lenders`: the outdated lines of its deployment that have to end before it starts.
+    """
 
     resources: Resources
     ports: list[int] = field(default_factory=list)
+    lenders: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,17 +306,17 @@ def duplicate_reasons(items: Sequence[LedgerItem]) -> tuple[Reason, ...]:
     """Return a reason for each allocation or static port that the items name twice."""
     reasons = []
     allocations: set[str] = set()
-    ports: set[int] = set()
+    ports: dict[int, str] = {}
     for item in items:
         if item.allocation_id in allocations:
             message = f"allocation {item.allocation_id} is asked for twice"
             reasons.append(Reason("ledger", message, path=item.allocation_id))
         allocations.add(item.allocation_id)
         for port in item.static_ports:
-            if port in ports:
+            if port in ports and ports[port] not in item.shares:
                 message = f"cannot allocate port {port}: port {port} is asked for twice"
                 reasons.append(Reason("ports", message, path="ports", needed=str(port)))
-            ports.add(port)
+            ports.setdefault(port, item.allocation_id)
     return tuple(reasons)
 
 

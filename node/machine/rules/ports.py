@@ -161,20 +161,21 @@ def draw(
     random: Random,
     names: Sequence[str] = (),
     inherited: Collection[int] = (),
+    former: Sequence[int] = (),
 ) -> list[int]:
     """Return `count` ports that nobody holds and nothing on the host uses.
 
     Each of the first ones belongs to one of `names`, the others are drawn at random. Among the ports of a name, an
-    `inherited` one comes first: a predecessor had it under that name.
+    `inherited` one comes first: a predecessor had it under that name. Before all comes its `former` number.
     """
     if count < 1:
         raise Refusal("no_ports", f"cannot allocate {count} ports", hint="ask for one port or more")
     found = allowed.free_count(held)
     if found >= count:
         rest, chosen = _shuffled(allowed, held, random), list[int]()
-        for name in (*names[:count], *[""] * (count - len(names))):
+        for number, name in enumerate((*names[:count], *[""] * (count - len(names)))):
             own = sorted(named(name, allowed), key=lambda one: one not in inherited) if name else ()
-            known = chain(own, rest)
+            known = chain((one for one in former[number : number + 1] if one in allowed), own, rest)
             port = next((one for one in known if one not in held and one not in chosen and not busy(one)), 0)
             if not port:
                 break

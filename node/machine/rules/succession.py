@@ -1,16 +1,15 @@
-"""Successions in the ledger: a deployment is promised the room of those that it replaces, while they still hold it.
+"""Successions in the ledger: a line is promised the room of others, its *lenders*, while they still hold it.
 
-The deployments in whose room a successor waits are its *lenders*. It starts only when they hold nothing on the node. So
-the node counts the larger of both for each resource, and not their sum.
+It starts only when they have ended. So the node counts the larger of both for each resource, and not their sum.
 
-A successor also waits for those who already wait for its predecessors. Successions therefore form trees, and the most
-that can run at once follows from one pass over them.
+A deployment that replaces others waits for all their lines, and for those who already wait for these. Within one
+deployment a new instance waits for outdated ones, which `lending` chooses.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -30,10 +29,14 @@ class Holder(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Predecessors:
-    """The deployments that one replaces. `in_use`: the memory and VRAM that their allocations really use, if known."""
+    """The deployments that one replaces, and the keys of its own `outdated` instances.
+
+    `in_use`: the memory and VRAM that their allocations really use, if known.
+    """
 
     ids: frozenset[str] = frozenset()
     in_use: Mapping[str, Resources] = field(default_factory=dict, compare=False)
+    outdated: frozenset[str] = frozenset()
 
 
 NO_PREDECESSORS: Final = Predecessors()
@@ -52,13 +55,17 @@ ANYBODY: Final = Claimant(Holder(0, ""))
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One line of the ledger. `predecessors`: the ids of its lenders at the time of its commit."""
+    """One line of the ledger. `predecessors`: the ids of the deployments that lent it room at the time of its commit.
+
+    `lenders`: the lines of its own deployment for which it still waits.
+    """
 
     allocation_id: str
     holder: Holder
     amount: Resources
     allocated: bool = False
     predecessors: tuple[str, ...] = ()
+    lenders: frozenset[str] = frozenset()
 
 
 class Account:
@@ -92,14 +99,14 @@ class Account:
 
     def held(self) -> Resources:
         """Return for each resource the most that may run at once."""
-        if not self.lenders:
-            return sum_of([entry.amount for entry in self.of(self.entries)])
-        trees: dict[Holder, Resources] = {}
-        # A successor has more lenders than each of its lenders, so it comes after them.
-        for holder in sorted(self.entries, key=lambda one: len(self.lenders.get(one, ()))):
-            before = [trees.pop(one) for one in self.lenders.get(holder, ()) if one in trees]
-            trees[holder] = larger(sum_of([entry.amount for entry in self.entries[holder]]), sum_of(before))
-        return sum_of(list(trees.values()))
+        lines = self.of(one for one in self.entries if one not in self.lenders)
+        for holder, lenders in self.lenders.items():
+            keys = frozenset(entry.allocation_id for entry in self.of(lenders))
+            lines += (
+                replace(entry, lenders=keys | entry.lenders if entry.lenders else keys)
+                for entry in self.entries[holder]
+            )
+        return most_at_once(lines)
 
     def lenders_for(self, claimant: Claimant) -> frozenset[Holder]:
         """Return in whose room new lines of the claimant would wait. A deployment with lines keeps its lenders."""
@@ -123,6 +130,54 @@ class Account:
     def apart_from(self, claimant: Claimant) -> frozenset[Holder]:
         """Return the deployments that never run beside the claimant. What they hold is free for it."""
         return self.lenders_for(claimant) | self.successors_of(claimant.holder)
+
+    def outdated(self, claimant: Claimant) -> list[Entry]:
+        """Return the claimant's own lines that give way to its new ones."""
+        keys = claimant.predecessors.outdated
+        return [entry for entry in self.entries.get(claimant.holder, ()) if entry.allocation_id in keys]
+
+    def lendable(self, claimant: Claimant) -> frozenset[str]:
+        """Return the outdated lines in whose room new ones may wait.
+
+        Those that lend together do so for everybody. That keeps `most_at_once` quick, whatever another site sends.
+        """
+        keys = frozenset(entry.allocation_id for entry in self.outdated(claimant) if not entry.lenders)
+        own = self.entries.get(claimant.holder, ())
+        return keys.difference(*(entry.lenders for entry in own if not entry.lenders <= keys))
+
+    def beside(self, claimant: Claimant) -> Account:
+        """Return the account of the lines that the claimant's new ones cannot make wait or end."""
+        rest, gone = self.without(self.apart_from(claimant)), set(self.outdated(claimant))
+        return Account(entry for entry in rest.of(rest.entries) if entry not in gone) if gone else rest
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Tree:
+    """Lines that have nothing to do with any other so far, and the most that they may need at once."""
+
+    lines: Sequence[Entry]
+    most: Resources
+
+
+def most_at_once(lines: Sequence[Entry]) -> Resources:
+    """Return for each resource the most that these lines may need at once. Any other lender has ended."""
+    groups: dict[frozenset[str], list[Entry]] = {}
+    for line in lines:
+        if line.lenders:
+            groups.setdefault(line.lenders, []).append(line)
+    if not groups:
+        return sum_of([line.amount for line in lines])
+    trees = {line.allocation_id: _Tree((line,), line.amount) for line in lines}
+    waits = [(lenders & trees.keys(), group) for lenders, group in groups.items()]
+    # A line has more lenders than each of its lenders, so it comes after them.
+    for lenders, group in sorted((one for one in waits if one[0]), key=lambda one: len(one[0])):
+        before = dict.fromkeys(trees[key] for key in sorted(lenders))
+        joined = [line for tree in before for line in tree.lines]
+        rest = most_at_once([line for line in joined if line.allocation_id not in lenders])
+        after = sum_of([rest, *(line.amount for line in group)])
+        tree = _Tree((*joined, *group), larger(after, sum_of([one.most for one in before])))
+        trees |= {line.allocation_id: tree for line in tree.lines}
+    return sum_of([tree.most for tree in dict.fromkeys(trees.values())])
 
 
 def excess(amount: Resources, other: Resources) -> Resources:

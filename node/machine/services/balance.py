@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
@@ -10,7 +10,8 @@ from typing import Any
 from capabilities.rules.numbers import NUMBERS
 from node.image.services import images_held
 from node.machine.rules.hardware import Usage
-from node.machine.rules.ledger import Headroom, LedgerView, view_of
+from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide, resuming, view_of
+from node.machine.rules.lending import Lending, Share
 from node.machine.rules.resources import Resources
 from node.machine.rules.succession import ANYBODY, Account, Claimant, Entry, Holder, after_end, excess
 from node.machine.services.hardware import usage_of
@@ -39,6 +40,8 @@ def has_expired(line: Reservation, now: datetime) -> bool:
 
 def account_of(lines: Iterable[Reservation], now: datetime) -> Account:
     """Return the account of one node's lines. An expired commit counts as free even before the sweep deletes it."""
+    valid = [line for line in lines if not has_expired(line, now)]
+    keys = {line.pk: line.allocation_id for line in valid}
     return Account(
         Entry(
             line.allocation_id,
@@ -46,9 +49,9 @@ def account_of(lines: Iterable[Reservation], now: datetime) -> Account:
             amount_of(line),
             line.state == Reservation.State.ALLOCATED,
             tuple(line.predecessors),
+            frozenset(keys[pk] for pk in line.lenders if pk in keys),
         )
-        for line in lines
-        if not has_expired(line, now)
+        for line in valid
     )
 
 
@@ -69,13 +72,44 @@ def balance(
 ) -> Balance:
     """Return what is free for the claimant. The room of unused images counts as free, because the node deletes them
     when it needs their room."""
-    apart, lent = account.apart_from(claimant), account.of(account.lenders_for(claimant))
+    outdated = account.outdated(claimant)
+    apart, lent = (
+        account.of(account.apart_from(claimant)),
+        account.of(account.lenders_for(claimant)) + outdated,
+    )
     # The data that the lenders wrote to volumes is part of their lines now, and stays when these end.
     charges = charges_on(node) if lent else {}
     stays = sum(min(charges.get(entry.allocation_id, 0), entry.amount.disk_bytes) for entry in lent)
-    view = view_from(node, row, account.without(apart), making_room=True, more_volumes_bytes=stays)
+    view = view_from(node, row, account.beside(claimant), making_room=True, more_volumes_bytes=stays)
     headroom = after_end(_headroom(view, usage), lent, claimant.predecessors.in_use)
-    return Balance(view, headroom, frozenset(entry.allocation_id for entry in account.of(apart)))
+    return Balance(view, headroom, frozenset(entry.allocation_id for entry in apart + outdated))
+
+
+def shares_of(
+    node: Node,
+    row: Onboarding,
+    account: Account,
+    usage: Usage | None,
+    claimant: Claimant,
+    items: Sequence[LedgerItem],
+) -> tuple[dict[str, Share], LedgerView]:
+    """Return the share of each item, and the ledger without them. Raise Shortage if one does not fit."""
+    outdated, before = account.lendable(claimant), claimant.predecessors
+
+    def free_without(keys: frozenset[str]) -> tuple[LedgerView, Headroom]:
+        free = balance(node, row, account, usage, Claimant(claimant.holder, replace(before, outdated=keys)))
+        if not free.view.kept_containers.disk_bytes:
+            return free.view, free.headroom
+        own_bytes = kept_bytes(node, allocation_id__in=[item.allocation_id for item in items])
+        return resuming(free.view, free.headroom, own_bytes)
+
+    view, headroom = free_without(outdated)
+    shares = {key: Share(amount, outdated) for key, amount in decide(view, items, headroom).items()}
+    if outdated:
+        view, headroom = free_without(frozenset())
+        lending = Lending(view, headroom, account.entries[claimant.holder], before.in_use, charges_on(node))
+        shares = lending.share_out(items, outdated) or shares
+    return shares, view
 
 
 def view_from(

@@ -27,7 +27,6 @@ from node.machine.rules.ledger import Granted, Headroom, LedgerItem, LedgerView
 from node.machine.rules.resources import Resources, Shortage
 from node.machine.rules.succession import NO_PREDECESSORS, Account, Claimant, Holder, Predecessors
 from node.machine.services.balance import (
-    Balance,
     account_of,
     account_on,
     balance,
@@ -36,17 +35,17 @@ from node.machine.services.balance import (
     used_by_others,
     view_from,
 )
-from node.machine.services.kept import kept_bytes
+from node.machine.services.granting import IMAGES, Asked, grant
 from node.machine.services.ports import PortAllocator, port_ranges, ports_pass_on
 from node.machine.signals import freed
 from node.models import Node, Onboarding, PortReservation, Reservation
 from node.pages.live import changed
 from node.selectors import amount_of
 from node.volume.services import volumes_settle
-from node.wake import node_queue, wake
 from node.workers.selectors import away_reasons
 
 __all__ = [
+    "IMAGES",
     "NOBODY_AHEAD",
     "Ahead",
     "Granted",
@@ -56,6 +55,7 @@ __all__ = [
     "commit",
     "expire",
     "free_now",
+    "keep",
     "ledger",
     "lock",
     "release",
@@ -64,7 +64,6 @@ __all__ = [
 State = Reservation.State
 # `draining_reasons` reads these columns of a node.
 DRAIN = ("node__name", "node__draining_at", "node__drain_reason")
-IMAGES: Final = "workers.tasks.images.look"
 
 
 def ledger(node: Node, usage: Mapping[str, Any] | None = None) -> LedgerView:
@@ -179,15 +178,8 @@ def commit(
             here = [line for line in lines if line.node_id == node.pk]
             claimant = Claimant(Holder(owner.pk, deployment_id), predecessors)
             account = _account_for(claimant.holder, node, here, now)
-            free = balance(node, row, account, measured, claimant)
-            if free.view.kept_containers.disk_bytes:
-                own_bytes = kept_bytes(node, allocation_id__in=names)
-                free = Balance(*rules.resuming(free.view, free.headroom, own_bytes), free.apart)
-            lenders = sorted(one.deployment_id for one in account.lenders_for(claimant))
-            granted |= _grant(node, rest, free, lenders, deployment_id, owner, expires_at)
-            unused_bytes = free.view.free.disk_bytes - free.view.spare_bytes
-            if sum(item.resources.disk_bytes for item in rest) > unused_bytes:
-                wake(IMAGES, queue=node_queue(node.pk))  # it deletes unused images
+            asked = Asked(node, owner, account, claimant, rest)
+            granted |= grant(asked, row, measured, here, expires_at)
         changed(f"node.{node.pk}")
     return granted
 
@@ -212,63 +204,6 @@ def _account_for(holder: Holder, node: Node, lines: Sequence[Reservation], now: 
     return account
 
 
-def _grant(
-    node: Node,
-    items: Sequence[LedgerItem],
-    free: Balance,
-    lenders: list[str],
-    deployment_id: str,
-    owner: Identity,
-    expires_at: datetime,
-) -> dict[str, Granted]:
-    reasons: list[Reason] = []
-    amounts: dict[str, Resources] = {}
-    try:
-        amounts = rules.decide(free.view, items, free.headroom)
-    except Shortage as shortage:
-        reasons += shortage.reasons
-    ports: dict[str, list[int]] = {item.allocation_id: [] for item in items}
-    allocators = {
-        own: PortAllocator(node, own=own, asker=owner, apart=free.apart)
-        for own in {item.own for item in items}
-    }
-    # Static ports of all items first: a dynamic one must not take what another item names.
-    for item in items:
-        try:
-            allocators[item.own].allocate_ports(item.allocation_id, item.static_ports)
-            ports[item.allocation_id] += item.static_ports
-        except Refusal as refusal:
-            reasons += refusal.reasons or (Reason("ports", refusal.detail, path="ports"),)
-    for item in items:
-        if item.dynamic_ports and not reasons:
-            try:
-                ports[item.allocation_id] += allocators[item.own].allocate_random(
-                    item.allocation_id, item.dynamic_ports, item.port_names
-                )
-            except Refusal as refusal:
-                reasons += refusal.reasons or (Reason("ports", refusal.detail, path="ports"),)
-    if reasons:
-        raise Shortage(tuple(reasons))  # rolls back every port held above
-    Reservation.objects.bulk_create(
-        Reservation(
-            node=node,
-            owner=owner,
-            deployment_id=deployment_id,
-            allocation_id=item.allocation_id,
-            cpu_centicores=amounts[item.allocation_id].cpu_centicores,
-            ram_bytes=amounts[item.allocation_id].ram_bytes,
-            disk_bytes=amounts[item.allocation_id].disk_bytes,
-            gpus=[gpu.document() for gpu in amounts[item.allocation_id].gpus],
-            expires_at=expires_at,
-            predecessors=lenders,
-        )
-        for item in items
-    )
-    if free.apart:
-        ports_pass_on([node.pk])
-    return {name: Granted(amounts[name], ports[name]) for name in amounts}
-
-
 def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     """Turn a commit into an allocation, which does not expire. Do nothing when it is one already.
 
@@ -276,8 +211,13 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
     """
     now = now or timezone.now()
     line = Reservation.objects.filter(allocation_id=allocation_id)
-    started: dict[str, object] = {"state": State.ALLOCATED, "expires_at": None, "predecessors": []}
-    if line.filter(state=State.COMMITTED, expires_at__gt=now, predecessors=[]).update(**started):
+    started: dict[str, object] = {
+        "state": State.ALLOCATED,
+        "expires_at": None,
+        "predecessors": [],
+        "lenders": [],
+    }
+    if line.filter(state=State.COMMITTED, expires_at__gt=now, predecessors=[], lenders=[]).update(**started):
         return
     with transaction.atomic():
         locked = line.select_for_update().first()
@@ -292,19 +232,33 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
         if lenders := _lenders_of(locked, now):
             raise Refusal(
                 "room_borrowed",
-                f"{allocation_id} cannot start: {', '.join(key[:8] for key in lenders)} still holds its room",
+                f"{allocation_id} cannot start: {', '.join(lenders)} still holds its room",
                 status=409,
-                hint="start it when the deployments that it replaces have ended",
+                hint="start it when what it replaces has ended",
             )
         line.update(**started)
 
 
 def _lenders_of(line: Reservation, now: datetime) -> list[str]:
-    """Return the predecessors of a line that hold a line on the same node."""
-    held = Reservation.objects.filter(
-        node=line.node_id, owner=line.owner_id, deployment_id__in=line.predecessors
+    """Return the deployments and the instances that still hold the room of a line, as people know them."""
+    if not line.predecessors and not line.lenders:
+        return []
+    lent = Q(deployment_id__in=line.predecessors) | Q(pk__in=line.lenders)
+    held = Reservation.objects.filter(lent, node=line.node_id, owner=line.owner_id).exclude(
+        expires_at__lte=now
     )
-    return sorted(set(held.exclude(expires_at__lte=now).values_list("deployment_id", flat=True)))
+    return sorted(
+        {
+            key.partition("_")[2] or key if deployment == line.deployment_id else deployment[:8]
+            for deployment, key in held.values_list("deployment_id", "allocation_id")
+        }
+    )
+
+
+def keep(allocation_ids: Iterable[str]) -> None:
+    """Let commits that have not expired last until they are released."""
+    lines = Reservation.objects.filter(allocation_id__in=allocation_ids, expires_at__gt=timezone.now())
+    lines.update(expires_at=None)
 
 
 def release(allocation_ids: Iterable[str]) -> None:
@@ -368,7 +322,7 @@ def _granted_before(
                 hint="release it first",
             )
         granted[line.allocation_id] = Granted(amount, ports)
-        if line.state == State.COMMITTED:
+        if line.expires_at is not None:
             Reservation.objects.filter(pk=line.pk).update(expires_at=expires_at)
     return granted
 

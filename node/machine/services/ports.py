@@ -69,8 +69,8 @@ class PortAllocator:
 
     The database's unique constraint decides: when two transactions draw the same port, one is refused and reserves
     none. `asker` is who reads the refusals: they name what holds a port only as far as this person may see it.
-    `apart`: allocations that never run beside those of this allocator. Their ports count as free, and are reserved as
-    an heir; `ports_pass_on` then settles who holds them.
+    `apart`: allocations that never run beside those of this allocator, or share ports with them. Their ports count
+    as free, and are reserved as an heir; `ports_pass_on` then settles who holds them.
     """
 
     def __init__(
@@ -110,9 +110,11 @@ class PortAllocator:
             )
         self._hold(allocation_id, [port for port in ports if port not in held])
 
-    def allocate_random(self, allocation_id: str, num_ports: int, names: Sequence[str] = ()) -> list[int]:
+    def allocate_random(
+        self, allocation_id: str, num_ports: int, names: Sequence[str] = (), former: Sequence[int] = ()
+    ) -> list[int]:
         """Reserve `num_ports` more ports for the allocation, and return them. Each of `names` leads to the same port
-        each time, if it is free."""
+        each time, if it is free and there is no `former` number for it."""
         ports = draw(
             num_ports,
             held=self._held(),
@@ -121,6 +123,7 @@ class PortAllocator:
             random=self.random,
             names=names,
             inherited=self._inherited,
+            former=former,
         )
         self._hold(allocation_id, ports)
         return ports

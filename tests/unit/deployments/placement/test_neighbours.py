@@ -1,0 +1,169 @@
+"""At the commit of an update, a new instance keeps its ports and learns which outdated ones are in its way."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Deployment
+from deployments.placement.services.neighbours import NO_ROOM, PORT, VOLUME
+from deployments.quota.services import quota_set
+from node.machine.services import ledger
+from node.models import PortReservation, Reservation
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import changed, played, service, tree
+
+pytestmark = pytest.mark.django_db
+DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
+FIRST = {"order": "start-first"}
+
+
+@pytest.fixture(autouse=True)
+def no_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def running(**services: dict[str, Any]) -> Deployment:
+    row = world.submit(world.make_node(), world.make_owner(), tree(**services))
+    played(row)
+    return row
+
+
+def standing_by(row: Deployment, canary: int = 0, **services: dict[str, Any]) -> dict[str, Allocation]:
+    """Change the deployment; return its new instances by name."""
+    changed(row, tree(**services), canary=canary)
+    deployment_advance(row.pk)
+    return {one.name: one for one in row.instances.filter(desired="standby")}
+
+
+def ways(rows: dict[str, Allocation]) -> dict[str, tuple[list[str], str]]:
+    return {name: (row.in_way, row.gap) for name, row in rows.items()}
+
+
+def public(row: Deployment) -> dict[str, list[int]]:
+    return {one.name: [port.public for port in one.bindings] for one in row.allocations.all()}
+
+
+def finished(row: Deployment) -> None:
+    """Play the update to its end, and check that it is done and the ledger has just what runs."""
+    played(row)
+    assert (row.status, row.updates.latest("created_at").state) == ("Running", "done")
+    keys = set(row.allocations.values_list("pk", flat=True))
+    assert set(Reservation.objects.filter(state="allocated").values_list("allocation_id", flat=True)) == keys
+    assert Reservation.objects.count() == len(keys)
+    held = PortReservation.objects.filter(heir=False).values_list("port", flat=True)
+    assert sorted(held) == sorted({port for ports in public(row).values() for port in ports})
+
+
+def test_nothing_is_in_the_way_on_a_node_with_room_for_both() -> None:
+    row = running(web=service(1, cores=1))
+    assert ways(standing_by(row, web=service(2, cores=1))) == {"web": ([], "")}
+    finished(row)
+
+
+def test_a_full_node_and_a_full_quota_take_an_update() -> None:
+    row = running(web=service(1, cores=2))
+    quota_set(row.owner, {"cpu_centicores": 200, "deployments": 1})
+    assert ways(standing_by(row, web=service(2, cores=2))) == {"web": (["web"], NO_ROOM)}
+    finished(row)
+
+
+def test_one_service_grows_while_another_shrinks() -> None:
+    row = running(a=service(cores=0.5), b=service(cores=1.5, depends_on=["a"]))
+    new = standing_by(row, a=service(cores=1.5), b=service(cores=0.5, depends_on=["a"]))
+    assert new["a"].in_way == ["a", "b"]
+    finished(row)
+
+
+def test_two_services_swap_their_ports() -> None:
+    row = running(a=service(ports=[20_000]), b=service(ports=[20_001]))
+    new = standing_by(row, a=service(ports=[20_001]), b=service(ports=[20_000]))
+    assert ("b" in new["a"].in_way, "a" in new["b"].in_way) == (True, True)
+    finished(row)
+    assert public(row) == {"a": [20_001], "b": [20_000]}
+
+
+def test_a_drawn_port_keeps_its_number_wherever_that_came_from() -> None:
+    row = running(web=service(1, ports=[0]))
+    PortReservation.objects.update(port=20_123)
+    Allocation.objects.update(ports=[{"public": 20_123, "private": 80, "protocol": "tcp"}])
+    assert ways(standing_by(row, web=service(2, ports=[0]))) == {"web": (["web"], PORT)}
+    finished(row)
+    assert public(row) == {"web": [20_123]}
+
+
+@pytest.mark.parametrize("port", [0, 20_000])
+def test_nobody_waits_for_the_port_of_their_own_front(port: int) -> None:
+    row = running(web=service(1, ports=[port], update=FIRST))
+    before = public(row)
+    assert ways(standing_by(row, web=service(2, ports=[port], update=FIRST))) == {"web": ([], "")}
+    finished(row)
+    assert public(row) == before
+
+
+def test_the_port_of_another_front_is_waited_for() -> None:
+    row = running(web=service(ports=[20_000], update=FIRST))
+    assert ways(standing_by(row, api=service(ports=[20_000], update=FIRST))) == {"api": (["web"], PORT)}
+    finished(row)
+
+
+def test_an_allocation_changes_alone_although_another_has_its_port_with_another_protocol() -> None:
+    def both(version: int) -> dict[str, Any]:
+        made = tree(a=service(ports=[20_000]), b=service(version, ports=[20_000]))
+        made["nodes"]["here"]["ports"][1]["protocol"] = "udp"
+        return made
+
+    row = world.submit(world.make_node(), world.make_owner(), both(1))
+    played(row)
+    changed(row, both(2))
+    finished(row)
+
+
+def test_a_renamed_service_waits_for_the_writer_of_its_volume() -> None:
+    row = running(db=service(volume=DATA))
+    assert ways(standing_by(row, postgres=service(volume=DATA, update=FIRST))) == {
+        "postgres": (["db"], VOLUME)
+    }
+    finished(row)
+
+
+def test_services_that_are_meant_to_share_a_volume_do_not_wait_for_each_other() -> None:
+    row = running(a=service(1, volume=DATA), b=service(1, volume=DATA))
+    new = standing_by(row, a=service(2, volume=DATA), b=service(2, volume=DATA))
+    assert ways(new) == {"a": (["a"], VOLUME), "b": (["b"], VOLUME)}
+
+
+@pytest.mark.parametrize(("more", "way"), [({}, (["db"], VOLUME)), ({"update": FIRST}, ([], ""))])
+def test_an_unnamed_volume_has_one_writer_unless_the_order_says_otherwise(
+    more: dict[str, Any], way: tuple[list[str], str]
+) -> None:
+    row = running(db=service(1))
+    old = Allocation.objects.get()
+    unnamed = {"type": "local", "src": "db_1234", "mount_destination": "/data", "unnamed": True}
+    Allocation.objects.update(spec=old.spec | {"volume": [unnamed]})
+    assert ways(standing_by(row, db=service(2, **more))) == {"db": way}
+
+
+def test_what_a_canary_holds_back_lends_nothing() -> None:
+    row = running(a=service(cores=0.5), b=service(cores=1.5))
+    assert not standing_by(row, canary=1, a=service(cores=1.5), b=service(cores=0.5))
+    assert row.instances.filter(status="running", desired="run").count() == 2
+
+
+def test_an_instance_is_placed_again_if_what_it_waits_for_stays_after_all() -> None:
+    row = running(a=service(cores=0.5), b=service(cores=1))
+    assert standing_by(row, a=service(cores=0.5), c=service(cores=1))["c"].in_way == ["b"]
+    assert standing_by(row, b=service(cores=1), c=service(cores=1))["c"].in_way == ["a"]
+    finished(row)
+
+
+def test_an_instance_that_stands_by_keeps_its_room() -> None:
+    row = running(web=service(1))
+    standing_by(row, web=service(2))
+    assert ledger.expire(timezone.now() + timedelta(days=1)) == 0
+    finished(row)

@@ -1,0 +1,75 @@
+"""Versions of a small ensemble, and a played worker that takes an update to its end."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from django.db import transaction
+from django.utils import timezone
+
+from deployments.allocation.services.lifecycle import allocation_prepared, claim
+from deployments.engine.advance import deployment_advance, locked
+from deployments.engine.changes import change_to
+from deployments.models import Allocation, Deployment
+from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
+from deployments.version.services import next_number, version_create
+from tests.unit.deployments import world
+
+
+def service(
+    version: int = 1, *, cores: float = 0.25, ports: Sequence[int] = (), **more: Any
+) -> dict[str, Any]:
+    """Return a container's allocation with these public ports, for `tree`."""
+    execution = {"type": "docker", "image": f"web:{version}"}
+    made = world.allocation("service", executor="docker", execution=execution, ports=ports, **more)
+    made["resources"]["cpu"] = {"cores": cores}
+    return made
+
+
+def tree(**services: dict[str, Any]) -> dict[str, Any]:
+    """Return an ensemble with these services on one node."""
+    made = world.ensemble(
+        {name: {key: value for key, value in one.items() if key != "ports"} for name, one in services.items()}
+    )
+    made["nodes"]["here"]["ports"] = [
+        {"public": port, "private": 80 + number, "allocation": name}
+        for name, one in services.items()
+        for number, port in enumerate(one["ports"])
+    ]
+    return made
+
+
+def changed(row: Deployment, given: dict[str, Any], *, canary: int = 0) -> None:
+    """Make an ensemble the wanted version."""
+    with transaction.atomic():
+        deployment = locked(row.pk)
+        assert deployment is not None
+        ensemble = world.parse_or_refuse(given)[0]
+        version = version_create(row.pk, next_number(deployment), ensemble, author=row.owner.did)
+        change_to(deployment, version, name="alice", now=timezone.now(), canary=canary)
+
+
+def worked(row: Deployment) -> bool:
+    """Do what the workers of this site would do next for a deployment; return whether there was anything."""
+    now, done = timezone.now(), False
+    for one in row.instances.filter(node__site="").exclude(status__in=ALLOCATION_TERMINAL):
+        if one.desired in UNWANTED:
+            done |= world.ended(one, "stopped")
+        elif one.desired == "standby" and not one.prepared_at:
+            claimed = claim(one.pk, now=now, lease_s=60)
+            assert claimed is not None
+            allocation_prepared(claimed)
+            done = True
+        elif one.execution_id and one.status == "pending":
+            done |= world.started(one)
+            Allocation.objects.filter(pk=one.pk).update(up_at=now)
+    return done
+
+
+def played(row: Deployment) -> None:
+    """Let engine and workers take turns until nothing is left to do."""
+    deployment_advance(row.pk)
+    while worked(row):
+        deployment_advance(row.pk)
+    row.refresh_from_db()
