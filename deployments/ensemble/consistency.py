@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from deployments.ensemble.binding import Listeners
 from deployments.ensemble.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
-from deployments.ensemble.model import Ensemble, NodeSpec
+from deployments.ensemble.model import Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
 
@@ -133,13 +135,21 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
                 f"write `allocation: {spec.network_of}`" if spec.network_of else "leave the port out",
             )
         first = listeners.add(port.public, port.protocol, port.address, index)
-        if first != index:
+        if first != index and not _one_front(ensemble, port, node.ports[first]):
             report.error(
                 join(path, "public"),
                 mark,
                 f"public port {port.public}/{port.protocol} is listed twice on node {name}",
                 f"ports[{first}] has it already",
             )
+
+
+def _one_front(ensemble: Ensemble, port: PortSpec, other: PortSpec) -> bool:
+    """Say whether two copies of a service name the same port of their front."""
+    specs = [ensemble.allocations.get(one.allocation) for one in (port, other)]
+    services = {spec.service if spec and spec.fronted else None for spec in specs}
+    same = port != other and port == replace(other, allocation=port.allocation)
+    return same and len(services) == 1 and None not in services
 
 
 def _standbys(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places: Places) -> None:

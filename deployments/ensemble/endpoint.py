@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from deployments.ensemble.manifest import DNS_SUFFIX
+from deployments.ensemble.names import unnumbered
 
 HTTP_PORT = 80
 MAX_PORT = 65_535
@@ -42,9 +43,9 @@ class Endpoint:
 
 
 def own_names(name: str, dns_name: str) -> frozenset[str]:
-    """Return the host names that mean the allocation itself."""
-    names = {name, dns_name, f"{name}{DNS_SUFFIX}", f"{dns_name}{DNS_SUFFIX}"}
-    return HERE | {known.lower() for known in names}
+    """Return the host names that mean the allocation itself. For a copy, those of its service do, too."""
+    names = {name, dns_name, unnumbered(name), unnumbered(dns_name)}
+    return HERE | {f"{known}{suffix}".lower() for known in names for suffix in ("", DNS_SUFFIX)}
 
 
 def http_endpoint(text: str, port: int, names: Collection[str]) -> Endpoint:

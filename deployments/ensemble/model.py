@@ -199,6 +199,7 @@ class AllocationSpec:
     Without a `restart` the site's limit of restarts holds. `retry` says how often a failed task runs again,
     `ready_when` whether dependents wait for its start (and health) or for its end. `results` are the paths of files and
     folders that the site keeps when an attempt ends. `copy_of` names the service of which it is one of several copies.
+    Only `Parsed.written` has `replicas` and `spread`: the parser makes copies of them.
     """
 
     name: str
@@ -219,6 +220,8 @@ class AllocationSpec:
     max_runtime_ns: int = 0
     results: tuple[str, ...] = ()
     copy_of: str = ""
+    replicas: int = 1
+    spread: bool = False
     update: UpdateSpec | None = None
     rollback: UpdateSpec | None = None
 

@@ -24,6 +24,7 @@ _IMAGE = re.compile(
     r"(?:@[A-Za-z][A-Za-z0-9]*:[0-9a-fA-F]{32,128})?"
 )
 MAX_HOST_NAME = 253
+MAX_LABEL = 63
 MAX_IMAGE = 512
 
 
@@ -35,3 +36,14 @@ def is_host_name(text: str) -> bool:
 def is_image(text: str) -> bool:
     """Return whether `text` names an image: registry/name:tag, also with a digest."""
     return len(text) <= MAX_IMAGE and _IMAGE.fullmatch(text) is not None
+
+
+def numbered(name: str, number: int) -> str:
+    """Return the name of a copy: `web-2` for `web`, and `shop-2.example` for `shop.example`."""
+    first, dot, rest = name.partition(".")
+    return f"{first[: MAX_LABEL - 1 - len(str(number))]}-{number}{dot}{rest}"
+
+
+def unnumbered(name: str) -> str:
+    """Return the name of a copy without its number."""
+    return re.sub(r"^([^.]+)-[0-9]+(?=\.|$)", r"\1", name)

@@ -7,19 +7,21 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from collections.abc import Mapping as MappingABC
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble import consistency
+from deployments.ensemble.copies import expanded
 from deployments.ensemble.effects import Effects, effects
 from deployments.ensemble.members import root_members
 from deployments.ensemble.members.allocations import Roots, read_allocation
 from deployments.ensemble.members.fields import Context, Fields
 from deployments.ensemble.members.lifetime import read_max_runtime
 from deployments.ensemble.members.nodes import read_node
+from deployments.ensemble.members.replicas import check_replicas
 from deployments.ensemble.members.volumes import named
 from deployments.ensemble.model import ESCALATIONS, Ensemble
 from deployments.ensemble.problems import Mark, Problem, Report, TooMuch
@@ -32,12 +34,16 @@ _NODES = "write `nodes: {node1: {allocations: [NAME]}}`"
 
 @dataclass(frozen=True, slots=True)
 class Parsed:
-    """The result: an ensemble if there are no errors. `effects` lists its members that do not work."""
+    """The result: an ensemble if there are no errors. `effects` lists its members that do not work.
+
+    `written` is the same ensemble before its `replicas` have become copies.
+    """
 
     ensemble: Ensemble | None
     errors: tuple[Problem, ...] = ()
     warnings: tuple[Problem, ...] = ()
     effects: Effects = Effects()
+    written: Ensemble | None = None
 
     @property
     def faults(self) -> tuple[Problem, ...]:
@@ -127,7 +133,7 @@ def _with_name(parsed: Parsed, filename: str) -> Parsed:
         )
 
     told = Effects(renamed(parsed.effects.idle), renamed(parsed.effects.refused))
-    return Parsed(parsed.ensemble, renamed(parsed.errors), renamed(parsed.warnings), told)
+    return replace(parsed, errors=renamed(parsed.errors), warnings=renamed(parsed.warnings), effects=told)
 
 
 def _parsed(root: Tree | None, report: Report, numbers: Numbers) -> Parsed:
@@ -140,11 +146,13 @@ def _parsed(root: Tree | None, report: Report, numbers: Numbers) -> Parsed:
     elif not report.errors:
         what = "the document is empty" if root is None else f"an ensemble is a map, not {kind(root)}"
         report.error("", root.mark if root else Mark(1, 1), what, _ALLOCATIONS)
+    written = None if report.errors else ensemble
     return Parsed(
-        None if report.errors else ensemble,
+        written and expanded(written),
         _sorted(report.errors),
         _sorted(report.warnings),
         effects(_members(root), ensemble) if isinstance(root, Mapping) else Effects(),
+        written,
     )
 
 
@@ -221,4 +229,5 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
         weights=root_members.read_weights(top),
     )
     consistency.check(ensemble, top)
+    check_replicas(ensemble, top, numbers.ensemble_max_allocations)
     return ensemble

@@ -8,6 +8,7 @@ from typing import Any
 
 from capabilities.rules.version import reaches
 from deployments.ensemble.binding import is_loopback
+from deployments.ensemble.copies import ports_apart
 from deployments.ensemble.members.container import FILES, KEEPING, KEEPING_SINCE, MODIFIED
 from deployments.ensemble.model import (
     END,
@@ -50,16 +51,18 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
 def for_release(ensemble: Ensemble, version: str) -> Ensemble:
     """Return the ensemble in the form that a site of release `version` runs correctly; an empty one counts as 0.1.
 
-    Releases before 0.3 keep neither containers nor unnamed volumes.
+    Releases before 0.3 keep neither containers nor unnamed volumes, and have no fronts.
 
     Release 0.1 treats every end of a service as a failure and would restart a service that has succeeded again and
     again. There a service with the restart policy `on-failure` becomes a task. Release 0.1 also ends every unhealthy
     allocation. One that shall be kept gets the highest number of retries there. It knows no checks of images.
     """
     if not reaches(version, KEEPING_SINCE):
-        ensemble = replace(
-            ensemble, allocations={name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
-        )
+        specs = {name: _before_0_3(spec) for name, spec in ensemble.allocations.items()}
+        nodes = {
+            name: replace(one, ports=ports_apart(one.ports, specs)) for name, one in ensemble.nodes.items()
+        }
+        ensemble = replace(ensemble, allocations=specs, nodes=nodes)
     if reaches(version, "0.2.0"):
         return ensemble
     changed = {}

@@ -32,7 +32,8 @@ class Problem:
     """A placement problem.
 
     `capacity` limits what all ensemble nodes on a provider may use together. A provider without an entry has no limit:
-    it made its bids so that all of them fit together.
+    it made its bids so that all of them fit together. Each group of ensemble nodes in `apart` shares providers
+    as little as possible, whatever that costs.
     """
 
     nodes: Sequence[NodeDemand]
@@ -41,6 +42,7 @@ class Problem:
     links: Links = field(default_factory=Links)
     capacity: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
     spread: bool = False
+    apart: Sequence[Sequence[str]] = ()
 
 
 @dataclass(frozen=True, slots=True)

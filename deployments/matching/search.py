@@ -62,7 +62,7 @@ def place(
     providers = dict(zip(state.names, search.best, strict=True))
     return Placement(
         providers,
-        cost=round(search.best_cost, 6),
+        cost=round(sum(costs[who] for costs, who in zip(state.cost, search.best, strict=True)), 6),
         optimal=optimal,
         unmeasured=unmeasured(problem, providers),
         steps=search.steps,
@@ -185,9 +185,7 @@ class _Search:
                 self.best, self.best_cost = [who for who in state.at if who is not None], cost
             return True
         node, found = order[depth], False
-        costs = state.cost[node]
-        for who in state.candidates[node]:
-            price = costs[who]
+        for who, price in state.prices(node):
             if cost + price + bound[depth + 1] >= self.best_cost - 1e-9:
                 return True  # the following candidates cost more, so none of them improves the best placement
             self._step()

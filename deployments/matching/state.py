@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import heapq
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 
 from deployments.matching.model import Problem
 
 INFINITE = float("inf")
+# What the search adds for two nodes that should be apart and share a provider. No bid costs as much.
+CROWDED = 1e6
 
 
 class Cheapest:
@@ -59,6 +61,11 @@ class State:
                 one, other = number[edge.source], number[edge.target]
                 self.edges[one].append((other, edge.rtt_ms, edge.bw_kbps))
                 self.edges[other].append((one, edge.rtt_ms, edge.bw_kbps))
+        self.apart: list[list[int]] = [[] for _ in self.names]
+        for group in problem.apart:
+            members = [number[name] for name in group if name in number]
+            for one in members:
+                self.apart[one] += (other for other in members if other != one)
         # Resources that no node needs are left out.
         self.units = sorted(set[str]().union(*(node.demand for node in problem.nodes)))
         self.demand = [[node.demand.get(unit, 0) for unit in self.units] for node in problem.nodes]
@@ -76,6 +83,14 @@ class State:
                 None if capacity is None else [float(capacity.get(unit, INFINITE)) for unit in self.units]
             )
         return self._free[who]
+
+    def prices(self, node: int) -> Iterator[tuple[str, float]]:
+        """Yield the providers of `node` with what each adds to the cost so far, the cheapest first."""
+        costs = self.cost[node]
+        crowd = Counter(who for other in self.apart[node] if (who := self.at[other]) in costs)
+        yield from ((who, costs[who]) for who in self.candidates[node] if who not in crowd)
+        crowded = sorted((costs[who] + CROWDED * count, who) for who, count in crowd.items() if who)
+        yield from ((who, price) for price, who in crowded)
 
     def fits(self, node: int, who: str) -> bool:
         """Return whether `who` can get `node` beside the nodes placed so far."""
@@ -125,4 +140,6 @@ class State:
 
     def total(self) -> float:
         """Return the cost of the nodes placed so far."""
-        return sum(self.cost[node][who] for node, who in enumerate(self.at) if who is not None)
+        placed = [(node, who) for node, who in enumerate(self.at) if who is not None]
+        pairs = sum(self.at[other] == who for node, who in placed for other in self.apart[node]) // 2
+        return sum(self.cost[node][who] for node, who in placed) + CROWDED * pairs

@@ -161,6 +161,10 @@ def _blocked(problem: Problem, placement: Placement, offer: Offer) -> Reason | N
         return Reason(
             "spread", f"it already has {there[0]}, and spread allows one node for each provider", "spread"
         )
+    if twins := [
+        one for group in problem.apart if offer.ensemble_node in group for one in group if one in there
+    ]:
+        return Reason("spread", f"it already has {twins[0]}, a copy of the same service", "spread")
     return _too_much(problem, offer, there) or _too_far(problem, offer, others)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 from deployments.ensemble import limits
@@ -13,7 +13,7 @@ from deployments.translate.emit import Noted
 from deployments.translate.grouping import nodes_of
 from deployments.translate.naming import Names
 from deployments.translate.notes import Notes
-from deployments.translate.ports import Port, public_ports
+from deployments.translate.ports import public_ports
 from deployments.translate.service import COMPLETED, STARTED, Service
 
 
@@ -36,14 +36,15 @@ def assemble(services: list[Service], project: str, notes: Notes, reach: tuple[i
         tree["metadata"] = {"name": project}
     tree["allocations"] = {}
     found = Assembly(tree)
-    names = _names(services, notes)
+    made = Names(notes)
+    names = {service.name: made.take(service.name, service.path, service.mark) for service in services}
     for service in services:
         if links := [f"{other}:{name}" for other, name in service.links if other in known and name != other]:
             service.execution["links"] = links
         if other := shared_network(service.execution):
-            service.execution["network_mode"] = f"{SHARED_NETWORK}{names[other][0]}"
+            service.execution["network_mode"] = f"{SHARED_NETWORK}{names[other]}"
     for service in services:
-        _allocations(service, names, notes, found)
+        _allocations(service, known, names, notes, found)
     tree["nodes"] = _nodes(services, names, notes, reach, found)
     return found
 
@@ -86,46 +87,33 @@ def _settle_dependencies(service: Service, known: dict[str, Service], notes: Not
             other.task = other.awaited_to_end = True
 
 
-def _names(services: list[Service], notes: Notes) -> dict[str, list[str]]:
-    """Return the names of each service's allocations: one for each copy."""
-    made = Names(notes)
-    found: dict[str, list[str]] = {}
-    for service in services:
-        if service.replicas == 1:
-            found[service.name] = [made.take(service.name, service.path, service.mark)]
-            continue
-        found[service.name] = [
-            made.take(service.name, service.path, service.mark, f"-{number}")
-            for number in range(1, service.replicas + 1)
-        ]
-    return found
-
-
-def _aliases(service: Service, copy: str, notes: Notes) -> list[str]:
-    """Return the further names by which others find a copy of the service: all names that the file gives it."""
+def _aliases(service: Service, own: str, notes: Notes) -> list[str]:
+    """Return the further names by which others find the service: all names that the file gives it."""
     found = []
     for name in dict.fromkeys([service.name, *service.aliases]):
         if not ALIAS.fullmatch(name):
             notes.lost(service.path, service.mark, f"{name[:60]!r} is no name for others on the network")
-        elif name != copy:
+        elif name != own:
             found.append(name)
     return found
 
 
-def _allocations(service: Service, names: dict[str, list[str]], notes: Notes, found: Assembly) -> None:
+def _allocations(
+    service: Service, known: dict[str, Service], names: dict[str, str], notes: Notes, found: Assembly
+) -> None:
     sizing = service.sizing
     amounts = {"cpu": sizing.cores, "ram": sizing.ram, "disk": sizing.disk}
     assumed = "; ".join(f"{part} {amounts[part]}" for part in sizing.assumed)
     notes.assume(service.path, service.mark, assumed)
     # Each copy waits for each copy of the others.
-    waits = service.replicas * sum(len(names[other]) for other in service.depends_on)
+    waits = service.replicas * sum(known[other].replicas for other in service.depends_on)
     notes.count(limits.PROJECT_VALUES, waits, service.path, service.mark)
-    for name in names[service.name]:
-        found.tree["allocations"][name] = _allocation(service, names, _aliases(service, name, notes))
-        found.places[join("allocations", name)] = (service.path, service.mark)
+    name = names[service.name]
+    found.tree["allocations"][name] = _allocation(service, names, _aliases(service, name, notes))
+    found.places[join("allocations", name)] = (service.path, service.mark)
 
 
-def _allocation(service: Service, names: dict[str, list[str]], aliases: list[str]) -> dict[str, Any]:
+def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> dict[str, Any]:
     sizing = service.sizing
 
     def amount(part: str, text: str) -> Noted:
@@ -141,27 +129,29 @@ def _allocation(service: Service, names: dict[str, list[str]], aliases: list[str
     if sizing.gpus:
         resources["gpus"] = sizing.gpus
     found: dict[str, Any] = {"type": "task" if service.task else "service", "executor": "docker"}
+    if service.replicas != 1:
+        found["replicas"] = service.replicas
+    if service.spread:
+        found["spread"] = True
     policy: dict[str, Any] = {} if service.task else dict(service.restarts.of_execution())
     if aliases:
         policy["network_aliases"] = aliases
     found |= {"resources": resources, "execution": service.execution | policy}
     if service.depends_on:
-        found["depends_on"] = [copy for other in service.depends_on for copy in names[other]]
+        found["depends_on"] = [names[other] for other in service.depends_on]
     if service.awaited_to_end:
         found["ready_when"] = "completed"
     if service.health and not service.task:
         found["healthcheck"] = service.health
     if service.volumes:
         found["volume"] = service.volumes
-    if service.replicas > 1:
-        found["copy_of"] = names[service.name][0].rpartition("-")[0]
     found |= service.updates
     return found | (service.restarts.of_task() if service.task else service.restarts.of_service())
 
 
 def _nodes(
     services: list[Service],
-    names: dict[str, list[str]],
+    names: dict[str, str],
     notes: Notes,
     reach: tuple[int, int],
     found: Assembly,
@@ -169,25 +159,11 @@ def _nodes(
     nodes: dict[str, Any] = {}
     for name, members in nodes_of(services, notes).items():
         found.places[join("nodes", name)] = (members[0].path, members[0].mark)
-        node: dict[str, Any] = {"allocations": [copy for member in members for copy in names[member.name]]}
-        ports = public_ports(_ports(members, names, notes), notes, reach)
+        node: dict[str, Any] = {"allocations": [names[member.name] for member in members]}
+        # A service without copies takes no port from one that runs.
+        asking = sorted(members, key=lambda member: not member.replicas)
+        ports = public_ports([(names[one.name], port) for one in asking for port in one.ports], notes, reach)
         if ports:
             node["ports"] = ports
         nodes[name] = node
     return nodes
-
-
-def _ports(services: list[Service], names: dict[str, list[str]], notes: Notes) -> list[tuple[str, Port]]:
-    found = []
-    for service in services:
-        for index, copy in enumerate(names[service.name]):
-            for port in service.ports:
-                if index and port.published:
-                    notes.lost(
-                        port.path,
-                        port.mark,
-                        f"copy {index + 1} gets any free port: {port.published} leads to the first",
-                    )
-                    port = replace(port, published=0)
-                found.append((copy, port))
-    return found

@@ -249,14 +249,13 @@ def _services(
             raise _too_large(path, mark)
         if service.replicas == 0:
             notes.lost(path, mark, "0 copies are asked for: the service is left out")
-            continue
         found.append(service)
     share_builds(service.execution for service in found)
     # Services that name a built image now repeat its build.
     sizes = accumulate(service.replicas * least_bytes(service.execution) for service in found)
     if any(size > NUMBERS.ensemble_max_bytes for size in sizes):
         raise _too_large("services", top.mark("services"))
-    if not found and not notes.errors:
+    if not any(service.replicas for service in found) and not notes.errors:
         notes.refuse(
             "services", top.mark("services"), "every service is left out", "choose a profile with --profile"
         )

@@ -5,13 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from deployments.ensemble.names import LABEL
+from deployments.ensemble.names import LABEL, MAX_LABEL
 from deployments.ensemble.problems import Mark
 from deployments.translate.notes import Notes
 
 _UNFIT = re.compile(r"[^A-Za-z0-9-]+")
 _WORD = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]*")
-MAX_LABEL = 63
 
 
 class Names:
@@ -21,17 +20,17 @@ class Names:
         self.notes = notes
         self._taken: set[str] = set()
 
-    def take(self, name: str, path: str, mark: Mark, suffix: str = "") -> str:
+    def take(self, name: str, path: str, mark: Mark) -> str:
         """Return a free name for the service, and note if it differs from its own."""
         base = _UNFIT.sub("-", name).strip("-") or "service"
-        wanted = _cut(base, suffix) + suffix
+        wanted = _cut(base, "")
         number = 2
         while wanted.lower() in self._taken:
-            wanted = _cut(base, f"{suffix}-{number}") + f"{suffix}-{number}"
+            wanted = _cut(base, f"-{number}") + f"-{number}"
             number += 1
         self._taken.add(wanted.lower())
         assert LABEL.fullmatch(wanted)
-        if wanted != name + suffix:
+        if wanted != name:
             self.notes.lost(path, mark, f"the name {name[:60]!r} is no host name: the allocation is {wanted}")
         return wanted
 

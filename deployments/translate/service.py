@@ -41,6 +41,7 @@ PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "mi
 WHY = {
     "logging": "logging drivers: the node keeps the logs",
     "network_mode": "network modes: the ensemble's own network takes its place",
+    "placement": f"the placement of Swarm: `{OWN}: {{spread: true}}` puts copies on different machines",
     "tty": f"the terminal: {DMS} exec opens one",
 }
 
@@ -61,6 +62,7 @@ class Service:
     depends_on: dict[str, tuple[str, Mark]]
     node: str
     replicas: int
+    spread: bool
     updates: dict[str, dict[str, str]]
     # Further names by which others find it.
     aliases: list[str] = field(default_factory=list)
@@ -91,6 +93,7 @@ def read_service(
     links: list[tuple[str, str]] = []
     volumes, inside = read_mounts(service, sources, carried)
     execution = _execution(name, service, sources.project, carried, contents, environ)
+    node, spread = _place(service)
     found = Service(
         name=name,
         path=service.path,
@@ -102,15 +105,16 @@ def read_service(
         volumes=volumes,
         health=read_health(service),
         depends_on=_depends_on(service, links),
-        node=_node(service),
+        node=node,
         replicas=replicas,
+        spread=spread,
         updates=read_updates(deploy),
         aliases=_aliases(service),
         links=links,
     )
     _note_sharing(service)
     if deploy is not None:
-        deploy.rest(silent=frozenset({"labels"}), known=members.DEPLOY)
+        deploy.rest(why=WHY, silent=frozenset({"labels"}), known=members.DEPLOY)
     usual = {key for key, value in USUAL.items() if _plain(service, key) == value}
     service.rest(why=WHY, silent=SILENT | usual, known=members.SERVICE)
     return found
@@ -226,17 +230,18 @@ def _depends_on(service: Part, links: list[tuple[str, str]]) -> dict[str, tuple[
     return found | {row.text: (STARTED, row.mark) for row in service.scalars("depends_on")}
 
 
-def _node(service: Part) -> str:
-    """Return the name of the service's ensemble node."""
+def _place(service: Part) -> tuple[str, bool]:
+    """Return the name of the service's ensemble node, and whether its copies are spread over machines."""
     own = service.part(OWN)
     if own is None:
-        return NODE
+        return NODE, False
     name = own.text("node") or NODE
     if not NODE_NAME.fullmatch(name):
         hint = "1 to 63 letters, digits, and inner - and _"
         own.notes.refuse(own.at("node"), own.mark("node"), f"{name[:60]!r} is no name of a node", hint)
-    own.rest(known=frozenset({"node"}))
-    return name
+    spread = own.true("spread")
+    own.rest(known=frozenset({"node", "spread"}))
+    return name, spread
 
 
 def _note_sharing(service: Part) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from deployments.ensemble import fragments
+from deployments.ensemble import fragments, limits
 from deployments.ensemble.members.execution import SCHEMA as EXECUTION
 from deployments.ensemble.members.execution import read_execution, runner_of
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
@@ -69,7 +69,10 @@ MEMBERS: fragments.Schema = {
     "retry": fragments.COUNT | {"description": "task: how often it is run again after a failure"},
     "max_runtime": fragments.duration("the longest time that it may run"),
     "results": fragments.items(fragments.TEXT, "files and folders that the site keeps when it ends"),
-    "copy_of": fragments.text("the service of which it is one copy", LABEL.pattern),
+    "replicas": fragments.COUNT
+    | {"maximum": limits.SERVICE_COPIES.most, "default": 1, "description": "how many copies run"},
+    "spread": {"type": "boolean", "default": False, "description": "its copies go to different machines"},
+    "copy_of": fragments.text("the service of which it is one copy; replicas sets it", LABEL.pattern),
     "update": UPDATE,
     "rollback": ROLLBACK,
 }
@@ -137,6 +140,8 @@ def read_allocation(
         max_runtime_ns=read_max_runtime(top),
         ready_when=read_ready_when(top, kind),
         results=_results(top, executor),
+        replicas=top.integer("replicas", 0, limits.SERVICE_COPIES.most, default=1),
+        spread=bool(top.boolean("spread")),
         copy_of=_copy_of(top),
         update=read_update(top, "update"),
         rollback=read_update(top, "rollback"),

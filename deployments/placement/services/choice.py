@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import needed_by_node, price_of
 from deployments.bids.rules.signed import Terms
 from deployments.bids.services.bid_terms import GPU_NODES, PORTS, in_units, port_units
+from deployments.ensemble.copies import nodes_apart
 from deployments.ensemble.model import EdgeSpec, Ensemble
 from deployments.graph.selectors import providers_graph
 from deployments.matching import (
@@ -207,6 +208,7 @@ def problem_of(
         links=links_of(priced, peers, links),
         capacity=_capacity(priced),
         spread=ensemble.spread,
+        apart=nodes_apart(ensemble),
     )
 
 

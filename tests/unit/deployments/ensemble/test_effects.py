@@ -56,6 +56,8 @@ ACTED_ON = {
     "allocations.*.retry": ("deployments/allocation/rules/recovery.py", "spec.retry"),
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
     "allocations.*.results": ("workers/files/results.py", "workload.results"),
+    "allocations.*.replicas": ("deployments/ensemble/copies.py", "spec.replicas"),
+    "allocations.*.spread": ("deployments/ensemble/copies.py", ".spread"),
     "allocations.*.copy_of": ("deployments/rules/versions.py", "copy_of"),
     "allocations.*.update": ("deployments/rules/versions.py", "spec.update"),
     "allocations.*.rollback": ("deployments/rules/versions.py", "spec.rollback"),

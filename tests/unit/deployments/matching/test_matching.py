@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import random
+from collections import Counter
 from dataclasses import replace
 from decimal import Decimal
 
@@ -330,3 +331,17 @@ def test_weights_are_chosen_and_mistakes_in_them_named() -> None:
     chosen, faults = weights_of({"price": 9, "speed": "0", "luck": 1, "load": "much", "rtt": -1})
     assert (chosen["price"], chosen["speed"], chosen["load"]) == (9.0, 0.0, WEIGHTS["load"])
     assert [fault.path for fault in faults] == ["weights.luck", "weights.load", "weights.rtt"]
+
+
+@pytest.mark.parametrize(
+    ("copies", "shares"), [(2, [1, 1]), (3, [1, 1, 1]), (4, [2, 1, 1]), (30, [10, 10, 10])]
+)
+def test_nodes_that_should_be_apart_share_providers_evenly(copies: int, shares: list[int]) -> None:
+    names = [f"web-{number}" for number in range(copies)]
+    offers = [
+        Offer(name, who, cost) for name in names for who, cost in (("a", 0.0), ("b", 50.0), ("c", 99.0))
+    ]
+    placement = place(Problem([NodeDemand(name) for name in names], offers, apart=[names]))
+    counted = Counter(placement.providers.values())
+    assert [counted[who] for who in sorted(counted)] == shares
+    assert placement.cost == 50 * counted["b"] + 99 * counted["c"]

@@ -1,0 +1,182 @@
+"""Turn an allocation with `replicas` into its copies: `web` becomes `web-1` and `web-2`.
+
+Everything after the parser sees only copies. Whatever named the service names them: `depends_on`, supervisors, nodes and
+ports. A copy may also have the name of its service, so that a service which grows keeps the instance that it has.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from itertools import count, islice
+from typing import Final
+
+from deployments.ensemble.model import (
+    SHARED_NETWORK,
+    AllocationSpec,
+    Ensemble,
+    NodeSpec,
+    PortSpec,
+    SupervisorSpec,
+)
+from deployments.ensemble.names import numbered, unnumbered
+
+ALIASES: Final = "network_aliases"
+_NUMBER: Final = re.compile(r"-([0-9]+)$")
+
+# The allocations that take the place of each allocation. One that is not listed stays.
+Names = Mapping[str, Sequence[str]]
+
+
+def expanded(written: Ensemble) -> Ensemble:
+    """Return the ensemble with copies in the place of each allocation that has `replicas`."""
+    specs = written.allocations
+    if all(spec.replicas == 1 and not spec.spread for spec in specs.values()):
+        return written
+    taken = {name.lower() for spec in specs.values() for name in (spec.name, spec.dns_name)}
+    copies = {
+        name: list(islice(_free_copies(spec, taken), spec.replicas))
+        if spec.replicas != 1
+        else [replace(spec, spread=False)]
+        for name, spec in specs.items()
+    }
+    ensemble = _with(written, copies)
+    return _spread(ensemble, [copy.name for name in specs if specs[name].spread for copy in copies[name][1:]])
+
+
+def names_adopted(ensemble: Ensemble, running: Ensemble) -> Ensemble:
+    """Return the ensemble in which the first copy of each service has the name of the one that runs.
+
+    That instance then stays when a service goes from one copy to several, or back.
+    """
+    before, adopted = services_of(running), {}
+    for service, (first, *_) in services_of(ensemble).items():
+        had = before.get(service, [])
+        if not had or not all(one.name == service or _NUMBER.search(one.name) for one in (first, had[0])):
+            continue
+        if first.name == had[0].name:
+            # It keeps its front, which may hold a public port.
+            adopted[first.name] = [replace(first, copy_of=first.copy_of or had[0].copy_of)]
+        elif had[0].name not in ensemble.allocations and first.name not in running.allocations:
+            adopted[first.name] = [copy_named(first, had[0].name)]
+    return _with(ensemble, adopted)
+
+
+def services_of(ensemble: Ensemble) -> dict[str, list[AllocationSpec]]:
+    """Return the allocations of each service."""
+    found: dict[str, list[AllocationSpec]] = {}
+    for spec in ensemble.allocations.values():
+        found.setdefault(spec.service, []).append(spec)
+    return found
+
+
+def nodes_apart(ensemble: Ensemble) -> list[list[str]]:
+    """Return the ensemble nodes of each service whose copies are on several."""
+    found: dict[str, dict[str, None]] = {}
+    for node in ensemble.nodes.values():
+        for name in node.allocations:
+            found.setdefault(ensemble.allocations[name].service, {})[node.name] = None
+    return [list(nodes) for nodes in found.values() if len(nodes) > 1]
+
+
+def copy_named(spec: AllocationSpec, name: str) -> AllocationSpec:
+    """Return the copy `name` of a service, given the service or any other of its copies."""
+    service, params = spec.service, dict(spec.execution.params)
+    aliases = list(params.pop(ALIASES, ()))
+    dns_name = spec.dns_name
+    if spec.name != service:
+        dns_name = service if dns_name == spec.name else unnumbered(dns_name)
+        aliases = aliases[1:] if aliases[:1] == [dns_name] else aliases
+    if name != service and (number := _NUMBER.search(name)):
+        aliases = [dns_name, *aliases] if spec.executor == "docker" and spec.in_ensemble_network else aliases
+        dns_name = name if dns_name == service else numbered(dns_name, int(number[1]))
+    execution = replace(spec.execution, params=params | ({ALIASES: aliases} if aliases else {}))
+    return replace(
+        spec, name=name, dns_name=dns_name, execution=execution, copy_of=service, replicas=1, spread=False
+    )
+
+
+def ports_apart(ports: Iterable[PortSpec], specs: Mapping[str, AllocationSpec]) -> tuple[PortSpec, ...]:
+    """Return the ports of a node. Of the copies without a front, the first gets a fixed port, the others any."""
+    seen, found = set(), []
+    for port in ports:
+        key = replace(port, allocation="")
+        found.append(port if key not in seen or specs[port.allocation].fronted else replace(port, public=0))
+        seen.add(key)
+    return tuple(found)
+
+
+def _free_copies(spec: AllocationSpec, taken: set[str]) -> Iterator[AllocationSpec]:
+    """Yield copies without end. A number whose name another allocation has is left out."""
+    for number in count(1):
+        copy = copy_named(spec, numbered(spec.name, number))
+        if taken.isdisjoint(names := {copy.name.lower(), copy.dns_name.lower()}):
+            taken |= names
+            yield copy
+
+
+def _with(ensemble: Ensemble, copies: Mapping[str, Sequence[AllocationSpec]]) -> Ensemble:
+    """Return the ensemble with these copies in the place of their allocations, also where others name those."""
+    names = {name: [copy.name for copy in listed] for name, listed in copies.items()}
+    specs = {
+        copy.name: _following(copy, names)
+        for name, spec in ensemble.allocations.items()
+        for copy in copies.get(name, [spec])
+    }
+    nodes = {}
+    for node in ensemble.nodes.values():
+        ports = (
+            replace(port, allocation=name) for port in node.ports for name in _all([port.allocation], names)
+        )
+        if here := _all(node.allocations, names):
+            nodes[node.name] = replace(node, allocations=here, ports=tuple(ports))
+    return replace(
+        ensemble,
+        allocations=specs,
+        nodes={name: replace(node, ports=ports_apart(node.ports, specs)) for name, node in nodes.items()},
+        edges=tuple(edge for edge in ensemble.edges if {edge.source, edge.target} <= nodes.keys()),
+        supervisor=ensemble.supervisor and _supervising(ensemble.supervisor, names),
+    )
+
+
+def _all(listed: Iterable[str], names: Names) -> tuple[str, ...]:
+    return tuple(copy for name in listed for copy in names.get(name, [name]))
+
+
+def _following(spec: AllocationSpec, names: Names) -> AllocationSpec:
+    """Return an allocation that waits for all copies of others. It shares the network of the first, as in Compose."""
+    execution = spec.execution
+    if owners := names.get(spec.network_of):
+        mode = f"{SHARED_NETWORK}{owners[0]}"
+        execution = replace(execution, params={**execution.params, "network_mode": mode})
+    return replace(spec, depends_on=_all(spec.depends_on, names), execution=execution)
+
+
+def _supervising(group: SupervisorSpec, names: Names) -> SupervisorSpec:
+    children = tuple(_supervising(child, names) for child in group.children)
+    return SupervisorSpec(group.strategy, _all(group.allocations, names), children)
+
+
+def _spread(ensemble: Ensemble, leaving: Sequence[str]) -> Ensemble:
+    """Return the ensemble in which each of these copies has a node of its own, with the constraints of its former one."""
+    gone, nodes, edges = set(leaving), dict(ensemble.nodes), list(ensemble.edges)
+    for node in ensemble.nodes.values():
+        for name in filter(gone.__contains__, node.allocations):
+            free = (numbered(name, number) if number else name for number in count())
+            own = next(one for one in free if one not in nodes)
+            nodes[own] = replace(_holding(node, [name]), name=own, peer="")
+            edges += (replace(edge, source=own) for edge in ensemble.edges if edge.source == node.name)
+            edges += (replace(edge, target=own) for edge in ensemble.edges if edge.target == node.name)
+        nodes[node.name] = _holding(node, [name for name in node.allocations if name not in gone])
+    specs = {
+        name: replace(spec, depends_on=tuple(other for other in spec.depends_on if other not in gone))
+        for name, spec in ensemble.allocations.items()
+    }
+    return replace(ensemble, allocations=specs, nodes=nodes, edges=tuple(edges))
+
+
+def _holding(node: NodeSpec, names: Sequence[str]) -> NodeSpec:
+    ports = tuple(port for name in names for port in node.ports_by_allocation.get(name, ()))
+    same = len(names) == len(node.allocations)
+    return node if same else replace(node, allocations=tuple(names), ports=ports)
