@@ -15,12 +15,14 @@ from deployments.engine.advance import locked
 from deployments.engine.changes import change_to
 from deployments.engine.wishes import deployment_start
 from deployments.ensemble import Parsed
+from deployments.ensemble.copies import names_adopted
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Version
 from deployments.quota.services import enforce
 from deployments.rules import states
 from deployments.submit import completed, notices_record, refuse_unready
+from deployments.version.selectors import ensemble_in
 from deployments.version.services import next_number, version_create
 
 
@@ -40,7 +42,7 @@ def change_of(
     deployment: Deployment, author: Identity, ensemble: Ensemble, *, source: str, parsed: Parsed | None = None
 ) -> Change:
     """Check an ensemble as the next version. Raise Refusal if it could never run."""
-    config, notices = completed(deployment.owner, ensemble)
+    config, notices = completed(deployment.owner, names_adopted(ensemble, ensemble_in(deployment.version_id)))
     refuse_unready(deployment.owner, deployment.orchestrator, config)
     return Change(deployment, author, config, source, notices, parsed)
 

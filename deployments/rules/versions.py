@@ -112,7 +112,7 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.peer,
         node.location and asdict(node.location),
         {key: value for key, value in allocation_document(spec).items() if key not in IN_PLACE},
-        spec.fronted,
+        spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
         # A container cannot follow the one whose network it shares.
         _hash(ensemble, node, spec.network_of) if spec.network_of else "",
         [asdict(port) for port in node.ports_by_allocation.get(name, ())],

@@ -148,10 +148,13 @@ def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
 def environment_of(deployment: Deployment) -> dict[str, str]:
     """Return the environment variables with the addresses of all allocations' public ports."""
     placed = deployment.allocations.exclude(ports=[]).exclude(desired=Desired.RETIRE)
-    rows = list(placed.values_list("name", "ports", "node_id", "host"))
-    own = own_hosts(node_id for _, _, node_id, _ in rows)
-    hosts = {name: own.get(node_id, host) for name, _, node_id, host in rows}
-    return addresses_of({name: ports for name, ports, _, _ in rows}, hosts)
+    rows = list(placed.order_by("-name").values_list("name", "spec__copy_of", "ports", "node_id", "host"))
+    own = own_hosts(node_id for *_, node_id, _ in rows)
+    ports, hosts = {}, {}
+    for name, service, listed, node_id, host in rows:
+        for called in (name, service or name):  # the name of a service means its first copy
+            ports[called], hosts[called] = listed, own.get(node_id, host)
+    return addresses_of(ports, hosts)
 
 
 def own_hosts(nodes: Iterable[UUID]) -> Mapping[UUID, str]:
