@@ -123,8 +123,7 @@ def _location_document(spec: model.LocationSpec) -> dict[str, Any]:
 
 
 def _supervisor_document(spec: model.SupervisorSpec) -> dict[str, Any]:
-    return {
-        "strategy": spec.strategy,
+    return _set({"strategy": spec.strategy}) | {
         "allocations": list(spec.allocations),
         "children": [_supervisor_document(child) for child in spec.children],
     }

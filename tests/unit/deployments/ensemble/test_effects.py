@@ -26,7 +26,7 @@ ACTED_ON = {
     "supervisor": ("deployments/allocation/rules/recovery.py", "ensemble.supervisor"),
     "scripts": ("workers/allocation/request.py", "scripts"),
     "exclude_peers": ("deployments/bids/rules/request.py", "ensemble.exclude_peers"),
-    "metadata": ("deployments/submit.py", 'config.metadata.get("name")'),
+    "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
