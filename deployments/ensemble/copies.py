@@ -1,7 +1,7 @@
 """Turn an allocation with `replicas` into its copies: `web` becomes `web-1` and `web-2`.
 
-Everything after the parser sees only copies. Whatever named the service names them: `depends_on`, supervisors, nodes and
-ports. A copy may also have the name of its service, so that a service which grows keeps the instance that it has.
+Everything after the parser sees only copies. Whatever named the service names them: `depends_on`, supervisors, nodes
+and ports. A copy may also have the name of its service, so that a service which grows keeps its instance.
 """
 
 from __future__ import annotations
@@ -159,7 +159,7 @@ def _supervising(group: SupervisorSpec, names: Names) -> SupervisorSpec:
 
 
 def _spread(ensemble: Ensemble, leaving: Sequence[str]) -> Ensemble:
-    """Return the ensemble in which each of these copies has a node of its own, with the constraints of its former one."""
+    """Return the ensemble in which each of these copies has a node of its own, with the same constraints."""
     gone, nodes, edges = set(leaving), dict(ensemble.nodes), list(ensemble.edges)
     for node in ensemble.nodes.values():
         for name in filter(gone.__contains__, node.allocations):
