@@ -82,13 +82,12 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
         case plan.SwitchOver() | plan.RunBeside():
             counted = one.site or one.begun
             attempt = one.attempt if counted else max(one.attempt, facts.current.get(one.name, one).attempt)
-            return replace(
-                one, desired=Desired.RUN, current=isinstance(action, plan.SwitchOver), attempt=attempt
-            )
+            current = one.current or isinstance(action, plan.SwitchOver)
+            return replace(one, desired=Desired.RUN, current=current, attempt=attempt)
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():
-            again = replace(one, status=AllocationStatus.PENDING, health="", early_ends=0)
+            again = replace(one, status=AllocationStatus.PENDING, health="", early_ends=0, up_at=None)
             if one.site:
                 leased = facts.version[one.name].leased_on_resume
                 return replace(again, begun=False, leased=leased, cause="", detail="")

@@ -55,9 +55,7 @@ class Instance:
     redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
     fenced: bool = False  # a node of this site ends it when it is cut off
     current: bool = True  # the allocation's id means this instance
-    in_way: tuple[
-        str, ...
-    ] = ()  # its node needs the end of the outdated instances of these allocations first
+    in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
     gap: str = ""  # why
 
     desired: Desired
@@ -113,9 +111,12 @@ class Instance:
 
     @property
     def up(self) -> bool:
-        """Whether it has shown that it works: it is healthy, has run for some moments, or has completed."""
+        """Whether it has shown that it works: it is healthy, has run for some moments, or has completed.
+
+        One that completes beside a service which still runs is no successor for that.
+        """
         running = self.status is AllocationStatus.RUNNING and self.up_at is not None and self.ready
-        return running or self.status is AllocationStatus.COMPLETED
+        return running or (self.status is AllocationStatus.COMPLETED and not self.beside)
 
     @property
     def retired(self) -> bool:
@@ -292,6 +293,11 @@ class Facts:
         return tuple(one for one in self.instances if one.active)
 
     @cached_property
+    def told_to_run(self) -> tuple[Instance, ...]:
+        """The instances that were told to run, and have not ended for good."""
+        return tuple(one for one in self.instances if not one.new and (one.live or one.active))
+
+    @cached_property
     def current(self) -> Mapping[str, Instance]:
         """The instance that the id of each allocation means, by name."""
         return {one.name: one for one in self.instances if one.current}
@@ -320,9 +326,14 @@ class Facts:
 
     @cached_property
     def held_back(self) -> frozenset[str]:
-        """The allocations whose turn an update puts off: beyond its canaries, or all once it has halted."""
-        update = self.update
-        if update is None or not self.pausing:
+        """The allocations whose turn is put off: beyond the canaries of an update, or all once it has halted.
+
+        After the launch only an update replaces what works. So what one could not take back stays until the next.
+        """
+        if (update := self.update) is None:
+            kept = (one for one in self.current.values() if self.outdated(one) and one.up and not one.retired)
+            return frozenset(one.name for one in kept if self.running_at)
+        if not self.pausing:
             return frozenset()
         first = (
             () if update.state is UpdateState.HALTED else canaries(update.other, self.version, update.canary)
@@ -352,6 +363,11 @@ class Facts:
         """Say whether the wanted version has something else, or nothing, under the name of an instance."""
         wanted = self.version.get(instance.name)
         return self.job is None and (wanted is None or wanted.hash != instance.hash)
+
+    def serving(self, name: str) -> bool:
+        """Say whether the instance that the id of an allocation means is to run."""
+        one = self.current.get(name)
+        return one is not None and one.active and not one.new
 
     def confirmed(self, instance: Instance) -> bool:
         """Say whether the site of an instance knows its wish."""

@@ -8,15 +8,20 @@ from datetime import datetime
 from typing import Final
 
 from deployments.engine.facts import Facts, Instance, Part, Unplaced, Won
-from deployments.engine.plan import Action, AskForBids, Commit
+from deployments.engine.plan import Action, AskForBids, Commit, names_of
 from deployments.engine.reconcile import reconcile
+from deployments.engine.rules import turns
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.wording import place_of
-from deployments.rules.states import AllocationStatus, Desired, PartState
+from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 
 # Each step reads all instances, and a chain of dependencies takes one step for each of them.
 STEPS_MAX: Final = 64
+DECISIONS: Final = {
+    UpdateState.PAUSED: "somebody to promote or cancel the update",
+    UpdateState.HALTED: "somebody to cancel the update, or to apply another version",
+}
 
 
 def forecast(
@@ -80,9 +85,11 @@ def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
         why = f" ({facts.reason})" if facts.reason else ""
         yield f"a place for {', '.join(facts.nodes_of(facts.missing))}{why}"
     yield from (f"the end of {one}" for one in facts.predecessors if one.stopping)
-    for what, instances in grouped(facts.live, _lacks).items():
+    for what, instances in grouped(facts.live, lambda one: _lacks(one) or _on_trial(facts, one, now)).items():
         if what:
-            yield what.format(", ".join(map(str, instances)))
+            yield what.format(names_of(instances))
+    if facts.update is not None and facts.update.state in DECISIONS:
+        yield DECISIONS[facts.update.state]
     for part in facts.parts.values():
         behind = part.state is not PartState.ENDED and part.observed_generation < part.generation
         if part.lost_at is None and (behind or awaited(part, now)):
@@ -103,6 +110,18 @@ def _lacks(one: Instance) -> str:
     if one.ready:
         return ""
     return "the completion of {}" if one.awaited_to_end else "a passed health check of {}"
+
+
+def _on_trial(facts: Facts, one: Instance, now: datetime) -> str:
+    """Return what an update awaits of an instance that is ready, with `{}` for its name; "" if nothing."""
+    if one.status is not AllocationStatus.RUNNING or one not in facts.on_trial:
+        return ""
+    policy = facts.policy(one.name)
+    if not turns.passed(facts, one, now):
+        return "the readiness of {}"
+    if any(other.new for other in facts.on_trial) and not turns.passed(facts, one, now, policy.delay_s):
+        return "the end of the delay after {}"
+    return "" if turns.passed(facts, one, now, policy.monitor_s) else "the end of the monitoring of {}"
 
 
 def _away(facts: Facts, one: Instance) -> bool:

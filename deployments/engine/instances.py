@@ -97,6 +97,7 @@ def resume(deployment: Deployment, rows: QuerySet[Allocation], now: datetime) ->
                 detail="",
                 health="",
                 early_ends=0,
+                up_at=None,
                 ended_at=None,
                 leased=wanted_in(row.version_id)[row.name].leased_on_resume,
             )

@@ -46,6 +46,10 @@ class Cause(StrEnum):
     UNCONFIRMED = "unconfirmed"  # its site or node was unreachable when it was to stop
 
 
+# The ends of a program that are its own fault.
+CRASHES: Final = frozenset(
+    {Cause.EXIT_CODE, Cause.EXITED, Cause.OOM_KILLED, Cause.DISK_LIMIT, Cause.PIDS_LIMIT, Cause.UNHEALTHY}
+)
 LOG = f"its log may say why: {DMS} logs {{deployment}} {{subject}}"
 
 # For each cause: what would have been needed, and what to do.

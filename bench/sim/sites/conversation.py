@@ -196,7 +196,7 @@ class Conversation:
         self._gone(absent)
 
     def _take_instance(self, row: Instance, one: Instance, report: Report) -> None:
-        columns = ("status", "cause", "attempt", "begun", "prepared")
+        columns = ("status", "cause", "attempt", "begun", "prepared", "health", "up_at", "early_ends")
         if all(getattr(row, name) == getattr(one, name) for name in columns):
             return
         known = Known(
@@ -206,6 +206,7 @@ class Conversation:
             status=row.status,
             attempt=row.attempt,
             reason=row.cause,
+            up_at=row.up_at,
         )
         reported = InstanceReport(
             name=one.name,
@@ -217,6 +218,9 @@ class Conversation:
                 attempt=one.attempt,
                 execution_id="begun" * one.begun,
                 prepared_at=BEGIN if one.prepared else None,
+                health=one.health,
+                up_at=one.up_at,
+                early_ends=one.early_ends,
             ),
             given_back="given back" if one.retired and not self.site.whole else "",
         )
@@ -229,6 +233,9 @@ class Conversation:
                 attempt=new.attempt,
                 begun=bool(new.execution_id),
                 prepared=new.prepared_at is not None,
+                health=new.health,
+                up_at=new.up_at,
+                early_ends=new.early_ends,
                 desired_attempt=0 if new.ended else row.desired_attempt,
             )
             self.deployment.wake()

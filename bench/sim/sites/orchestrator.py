@@ -6,6 +6,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 from bench.sim.sites.conversation import Conversation
 from bench.sim.sites.deployment import Deployment
@@ -14,10 +15,30 @@ from bench.sim.sites.world import Node, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import facts
 from deployments.engine.effects import with_wish
-from deployments.engine.facts import Bidding, Facts, Instance, Open, Part, Predecessor, Unplaced, Waiting
-from deployments.engine.plan import AskForBids, Commit, Plan, Retire, Stop, StopPredecessors, SwitchOver
+from deployments.engine.facts import (
+    Bidding,
+    Facts,
+    Instance,
+    Open,
+    Part,
+    Predecessor,
+    Unplaced,
+    Update,
+    Waiting,
+)
+from deployments.engine.plan import (
+    AskForBids,
+    Commit,
+    GoBack,
+    Plan,
+    Retire,
+    Stop,
+    StopPredecessors,
+    SwitchOver,
+)
+from deployments.ensemble.model import COMPLETED
 from deployments.remote.rules.leases import SILENT
-from deployments.rules.states import AllocationStatus, Desired, PartState
+from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 from deployments.rules.versions import Wanted
 
 DEADLINE = timedelta(seconds=NUMBERS.deployment_deadline_s)
@@ -55,12 +76,44 @@ class Orchestrated(Deployment):
             self.do(SwitchOver("somebody asks for it", (one,)))  # this tells its site
         self.advance(Waiting())
 
-    def start(self, chosen: Sequence[Instance] = ()) -> None:
-        """Start an ended deployment again, or only the `chosen` allocations."""
+    def change_to(self, version: Mapping[str, Wanted], *, canary: int = 0) -> None:
+        """Want another version, as `deployments.engine.changes` does."""
+        rows = self.rows
+        previous, since = rows.version, rows.round
+        if rows.update is not None:
+            previous, since = rows.version if rows.update.back else rows.update.other, rows.update.round
+        self._closes_at = None
+        self.store(version=version)
+        if rows.ended:
+            self.start(changed=True)
+            return
+        if rows.running_at is not None:
+            patience_s, now = DEADLINE.total_seconds(), self.world.now
+            times: dict[str, Any] = {"patience_s": patience_s, "changed_at": now}
+            self.store(
+                update=Update(number=2, previous=1, other=previous, round=since, canary=canary, **times)
+            )
+        self.advance(Waiting())
+
+    def promote(self) -> None:
+        """Let the update go on beyond its canaries."""
+        assert self.rows.update is not None
+        going_on = replace(self.rows.update, canary=0, state=UpdateState.ROLLING, changed_at=self.world.now)
+        self.store(update=going_on)
+        self.advance(Waiting())
+
+    def cancel(self) -> None:
+        """Go back to the version before the update."""
+        self._closes_at = None
+        self.do(GoBack("somebody asks for it", UpdateState.CANCELLING))
+        self.advance(Waiting())
+
+    def start(self, chosen: Sequence[Instance] = (), *, changed: bool = False) -> None:
+        """Start an ended deployment again, or only the `chosen` allocations. `changed`: it has a new version."""
         now, current = self.world.now, list(self.rows.current.values())
         unfinished = [one for one in current if one.status is not AllocationStatus.COMPLETED]
         before = [one for one in self.predecessors if not one.rows.ended]
-        starting = chosen if chosen and not before else unfinished or current
+        starting = chosen if chosen and not before else unfinished if changed else unfinished or current
         launch = all(one in starting for one in unfinished)
         self._closes_at, self.predecessors = None, before
         self.reopen(round=self.rows.round + 1, deadline_at=now + DEADLINE, running_at=None if launch else now)
@@ -85,6 +138,8 @@ class Orchestrated(Deployment):
                 for old in (one for one in self.predecessors if not one.rows.ended):
                     old.stop()
                     old.do(Retire("it is replaced", old.rows.instances))
+            elif isinstance(action, GoBack):
+                self._closes_at = None  # the bids are for another version
             elif isinstance(action, AskForBids):
                 bidding = self._ask(action)
             elif isinstance(action, Commit):
@@ -143,7 +198,7 @@ class Orchestrated(Deployment):
         rows = self.rows
         wanted, key = rows.version[name], f"{rows.id}.{name}~{rows.round}"
         machine = action.machines[wanted.node]
-        return Instance(
+        one = Instance(
             key=key,
             name=name,
             node=wanted.node,
@@ -151,12 +206,15 @@ class Orchestrated(Deployment):
             round=rows.round,
             hash=wanted.hash,
             level=len(wanted.spec.depends_on),
+            awaited_to_end=wanted.spec.ready_when == COMPLETED,
             redeploy=wanted.redeploy,
             fenced=wanted.fenced,
             desired=Desired.HOLD,
             leased=bool(machine.site),
             attempt=max((one.attempt for one in rows.instances if one.name == name), default=0),
         )
+        in_way = self.world.in_way(self, one)
+        return replace(one, in_way=in_way, gap="there is no room for both") if in_way else one
 
     def _open(self, name: str) -> int:
         """Ask a site to commit; return the generation of its part."""

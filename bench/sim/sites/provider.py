@@ -16,14 +16,14 @@ from bench.sim.sites.world import Alarm, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import facts
 from deployments.engine.facts import Facts, Instance
-from deployments.engine.plan import Fail, Plan, Prepare, Retire, Stop, SwitchOver
+from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver
 from deployments.remote.rules.believing import JobReport
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.rules.failures import Cause
 from deployments.rules.states import TERMINAL, WANTED, AllocationStatus, Desired, Status
 from deployments.rules.versions import Wanted
 
-ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: SwitchOver, Desired.STOP: Stop, Desired.RETIRE: Retire}
+ACTIONS = {Desired.STANDBY: Prepare, Desired.RUN: RunBeside, Desired.STOP: Stop, Desired.RETIRE: Retire}
 # Refusals.
 PASSING, NOT_FOUND, NOT_KEPT, EXPIRED = "previous_epoch_ending", "not_found", "no_bid", "commit_expired"
 
@@ -152,6 +152,9 @@ class Job(Deployment):
                 self.change(one.key, leased=wish.leased)
         for desired in (one for one in reversed(ORDER) if one in changes):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
+        serving = (one for one in self.rows.instances if one.key in wishes and wishes[one.key].current)
+        if taking := tuple(one for one in serving if one.beside):
+            self.do(SwitchOver("its orchestrator asks for it", taking))
         for one in again:
             self._again(one)
         return bool(again or changes.keys() & WANTED)

@@ -5,10 +5,11 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from bench.sim.sites.world import Node, seconds
+from bench.sim.sites.world import Flaw, Node, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Instance
-from deployments.rules.states import UNWANTED, AllocationStatus, Desired
+from deployments.rules.failures import Cause
+from deployments.rules.states import UNWANTED, AllocationStatus, Desired, HealthState
 
 if TYPE_CHECKING:
     from bench.sim.sites.deployment import Deployment
@@ -17,6 +18,7 @@ if TYPE_CHECKING:
 START_S = (0.3, 1.5)
 STOP_S = (0.1, 1.0)
 STUBBORN = 0.1
+RESTARTS_MAX = 3
 
 
 class Worker:
@@ -80,17 +82,53 @@ class Worker:
             return
         if one.desired in UNWANTED:
             self.end(key, AllocationStatus.TERMINATED, "stopped")
-        elif one.hash in self._world.broken:
+        elif self._world.flaws.get(one.hash) is Flaw.NO_IMAGE:
             self.end(key, AllocationStatus.FAILED, "image_missing")
         elif not one.begun:
             deployment.change(key, prepared=True)
         elif one.status is AllocationStatus.RUNNING or _stopping(one):
-            self.kill(key)
-            deployment.change(key, status=AllocationStatus.PENDING, attempt=one.attempt + 1)
+            self._again(one)
         else:
-            self._world.started(deployment, one)
-            self._node(one).executions[key] = deployment
-            deployment.change(key, status=AllocationStatus.RUNNING)
+            self._start(one)
+        deployment.wake()
+
+    def _again(self, one: Instance, **values: object) -> None:
+        self.kill(one.key)
+        self._deployment.change(
+            one.key, status=AllocationStatus.PENDING, attempt=one.attempt + 1, up_at=None, health="", **values
+        )
+
+    def _start(self, one: Instance) -> None:
+        world, deployment = self._world, self._deployment
+        world.started(deployment, one)
+        self._node(one).executions[one.key] = deployment
+        ill = world.flaws.get(one.hash) is Flaw.NEVER_HEALTHY
+        deployment.change(
+            one.key,
+            status=AllocationStatus.RUNNING,
+            cause="",
+            health=HealthState.STARTING if ill else HealthState.NONE,
+            up_at=None if world.up_s else world.now,
+        )
+        if world.up_s and not ill:
+            world.loop.after(world.up_s, self._settle, one.key, one.attempt)
+
+    def _settle(self, key: str, attempt: int) -> None:
+        """Record what has become of an attempt soon after its start."""
+        world, deployment = self._world, self._deployment
+        one = deployment.instance(key)
+        if one.attempt != attempt or key not in self._node(one).executions or _stopping(one):
+            return
+        if not self._node(one).works:
+            world.loop.after(world.up_s, self._settle, key, attempt)
+        elif world.flaws.get(one.hash) is not Flaw.CRASHES:
+            deployment.change(key, up_at=world.now, early_ends=0)
+            if one.awaited_to_end:
+                self.end(key, AllocationStatus.COMPLETED, Cause.COMPLETED)
+        elif one.awaited_to_end or one.early_ends >= RESTARTS_MAX:
+            self.end(key, AllocationStatus.FAILED, Cause.EXIT_CODE)
+        else:
+            self._again(one, early_ends=one.early_ends + 1, cause=Cause.EXIT_CODE)
         deployment.wake()
 
 

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from enum import Enum, auto
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
@@ -82,14 +83,25 @@ class Weather:
     repeated: float = 0.0
 
 
+class Flaw(Enum):
+    """What is wrong with an allocation, wherever it runs."""
+
+    NO_IMAGE = auto()  # it can be neither prepared nor started
+    CRASHES = auto()  # it ends soon after each start
+    NEVER_HEALTHY = auto()
+    TOO_LARGE = auto()  # no node bids for it
+
+
 class World:
     """All sites. A subclass says who bids, and watches what happens."""
+
+    up_s = 0.0  # what an instance takes from its start until it is up, or has completed if others await that
 
     def __init__(self, chance: random.Random) -> None:
         self.chance, self.loop, self.weather = chance, Loop(), Weather()
         self.sites: dict[str, Site] = {}
         self.nodes: dict[UUID, Node] = {}
-        self.broken: set[str] = set()  # the hashes of allocations that can be neither prepared nor started
+        self.flaws: dict[str, Flaw] = {}  # by the hash of an allocation
 
     @property
     def now(self) -> datetime:
@@ -121,6 +133,10 @@ class World:
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
         """Say whether a node gives room to these allocations of a deployment now."""
         raise NotImplementedError
+
+    def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
+        """Return the allocations whose outdated instances hold what a new one needs of its node."""
+        return ()
 
     def stepped(self, deployment: Deployment, plan: Plan) -> None:
         """Note a plan that is about to be applied."""

@@ -74,10 +74,10 @@ def _late(facts: Facts, now: datetime) -> Fail | None:
 
 
 def _broken(facts: Facts) -> Fail | None:
-    ended = [one for one in facts.instances if one.desired in WANTED and not one.active]
-    failed = [
-        one for one in ended if one.status is AllocationStatus.FAILED and one.desired is not Desired.HOLD
+    ended = [
+        one for one in facts.instances if one.desired in (Desired.STANDBY, Desired.RUN) and not one.active
     ]
+    failed = [one for one in ended if one.status is AllocationStatus.FAILED and not facts.outdated(one)]
     # An instance that a site has lost or ended is placed again, but only a few times if sites keep ending it.
     spent = facts.setbacks >= NUMBERS.rounds_ended_there_max
     if own := [one for one in failed if not may_move(one) or (spent and one.cause in ENDED_THERE)]:

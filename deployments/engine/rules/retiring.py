@@ -103,6 +103,8 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
         before = facts.current.get(one.name, one)
         if facts.outdated(one):
             return "the deployment has another version by now"
+        if facts.update is None and (one.beside or one.name in facts.held_back):
+            return "its update has ended"
         if one.new and one.name in facts.held_back:
             return "the update is paused"
         if one.new and any(other.name in one.in_way for other in staying if other.round < one.round):
@@ -116,13 +118,17 @@ def superseded(facts: Facts, now: datetime) -> Iterator[Action]:
         return "" if facts.outdated(before) else "the deployment has another version by now"
 
     for text, instances in grouped((one for one in facts.instances if one.new or one.beside), why).items():
-        if text:
-            yield from _drop(text, instances)
+        if not text:
+            continue
+        # An allocation that never ran was not lost, so it is placed only when its turn comes.
+        if unborn := tuple(one for one in instances if one.current and one.desired is Desired.STANDBY):
+            yield Drop(text, unborn)
+        yield from _drop(text, (one for one in instances if one not in unborn))
 
 
 def whole_parts(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Retire all of a part that an update changes, if its site cannot change a part."""
-    if facts.update is None:
+    """Retire all of a part that a new version changes, if its site cannot change a part."""
+    if facts.update is None and not any(map(facts.outdated, facts.active)):
         return
     nodes = facts.nodes_of(facts.missing)
     for site in dict.fromkeys(one.site for one in facts.active if one.node in nodes and facts.whole(one)):

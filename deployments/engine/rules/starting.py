@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from datetime import datetime
 
@@ -37,7 +38,7 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
         new = [one for one in new if one.desired is not Desired.HOLD]
     free = [] if facts.predecessors else _free(facts, new, now)
-    for beside, instances in grouped(free, lambda one: _serving_before(facts, one)).items():
+    for beside, instances in grouped(free, lambda one: not one.current and facts.serving(one.name)).items():
         if beside:
             yield RunBeside("what they replace serves until they are up", instances)
         else:
@@ -59,26 +60,17 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
         preparing = one.desired is Desired.STANDBY and not facts.prepared(one)
         absent = (name for name in facts.version[one.name].spec.depends_on if name in waiting)
-        needs = any(not _serving(facts, name) for name in absent)
+        needs = any(not facts.serving(name) for name in absent)
         if one.key not in due or preparing or needs or turns.in_way(facts, one):
             waiting.add(one.name)
     return [one for one in new if one.name not in waiting]
 
 
-def _serving(facts: Facts, name: str) -> bool:
-    one = facts.current.get(name)
-    return one is not None and one.active and not one.new
-
-
-def _serving_before(facts: Facts, new: Instance) -> bool:
-    return not new.current and _serving(facts, new.name)
-
-
 def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let an instance that runs beside another take its place, once it is up or the other has ended."""
     beside = (one for one in facts.instances if one.beside)
-    taking = tuple(one for one in beside if turns.passed(facts, one, now) or not _serving(facts, one.name))
-    if before := tuple(facts.current[one.name] for one in taking if _serving(facts, one.name)):
+    taking = tuple(one for one in beside if turns.passed(facts, one, now) or not facts.serving(one.name))
+    if before := tuple(facts.current[one.name] for one in taking if facts.serving(one.name)):
         yield Retire("its successor is up", before)
     if taking:
         yield SwitchOver("they are up" if before else "what they replace has ended", taking)
@@ -89,28 +81,27 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
     own = [one for one in facts.live if not one.site and one.desired is Desired.RUN]
     if all(one.begun for one in own) or facts.predecessors or committing(facts):
         return
-    # A provider may be told to run an instance that replaces one which is still stopping.
-    leaving = {one.name for one in facts.live if one.retired}
-    if facts.launching and not leaving.isdisjoint(one.name for one in own):
-        return
-    doomed = grouped((one for one in own if not one.begun), lambda one: _failed_before(facts, one))
+    unbegun = [one for one in own if not one.begun]
+    doomed = grouped(unbegun, lambda one: _failed_before(facts, one))
     doomed.pop("", None)
     if doomed:
         yield from (WriteOff(why, instances, Cause.DEPENDENCY_FAILED) for why, instances in doomed.items())
         return
-    if not facts.launching:
-        # What runs beside them has nothing to do with their levels.
-        unready = {one.name for one in own if one.current and not one.ready} - facts.unwaited.names
-        unbegun = (one for one in own if not one.begun and leaving.isdisjoint((one.name, *one.in_way)))
-        if able := tuple(one for one in unbegun if unready.isdisjoint(_dependencies(facts, one))):
-            yield Start("what they depend on is ready", able)
-        return
-    for level, members in grouped(own, lambda one: one.level).items():
-        if first := tuple(one for one in members if not one.begun):
-            yield Start("what they depend on is ready" if level else "they depend on nothing", first)
-            return
-        if any(not one.ready and one.name not in facts.unwaited.names for one in members):
-            return
+    unready = [one for one in own if one.current and not one.ready and one.name not in facts.unwaited.names]
+    coming = (one for one in facts.live if one.new and not facts.serving(one.name))
+    awaited = {one.name for one in (*unready, *coming)}
+    # A provider may be told to run an instance that replaces one which is still stopping.
+    leaving = {one.name for one in facts.live if one.retired}
+    # After the launch, what runs beside an instance has nothing to do with its level.
+    level = min(one.level for one in (*unready, *unbegun)) if facts.launching else math.inf
+    if able := tuple(
+        one
+        for one in unbegun
+        if one.level <= level
+        and leaving.isdisjoint((one.name, *one.in_way))
+        and awaited.isdisjoint(_dependencies(facts, one))
+    ):
+        yield Start("what they depend on is ready" if level else "they depend on nothing", able)
 
 
 def committing(facts: Facts) -> bool:

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Won
+from deployments.engine.plan import names_of
 from deployments.engine.rules import wording
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.starting import committing
@@ -116,7 +117,7 @@ def _placed(facts: Facts, now: datetime) -> Standing:
     if restless:
         return Standing(Status.PROVISIONING, f"not up: {trouble}", trouble)
     news = "a part of it starts again" if facts.status in TERMINAL else "everything is up"
-    return Standing(Status.RUNNING, news, trouble or _unprepared(facts))
+    return Standing(Status.RUNNING, news, trouble or _unprepared(facts) or _kept(facts))
 
 
 def _starting(facts: Facts, now: datetime) -> bool:
@@ -135,6 +136,12 @@ def _unprepared(facts: Facts) -> str:
     """Return why a successor does not take over, or ""."""
     failed = (one for one in facts.instances if one.desired is Desired.STANDBY and not one.live)
     return next((f"{wording.failure(one)}; its former version keeps running" for one in failed), "")
+
+
+def _kept(facts: Facts) -> str:
+    """Return what an update could not take back, or ""."""
+    kept = names_of(facts.current[name] for name in sorted(facts.held_back))
+    return kept and f"not at the wanted version, because going back has failed: {kept}"
 
 
 def _ended(facts: Facts) -> Standing:

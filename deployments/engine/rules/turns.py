@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Instance
 from deployments.ensemble.model import CONTINUE
+from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState
 
 
@@ -26,12 +27,14 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
         return found
     trying = (one for one in facts.on_trial if one.desired is Desired.RUN and not _rested(facts, one, now))
     busy = Counter(facts.version[one.name].spec.service for one in (*found, *trying))
-    for one in new:
+    unsettled = _unsettled(facts)
+    # A copy that does not work goes first, or one more would be down.
+    for one in sorted(new, key=lambda one: facts.current.get(one.name, one).up):
         spec, before = facts.version[one.name].spec, facts.current.get(one.name, one)
-        if before.retired or not all(_settled(facts, name) for name in spec.depends_on):
+        if before.retired or not unsettled.isdisjoint(spec.depends_on):
             continue
-        if before is not one and before.active:
-            if 0 < facts.policy(one.name).parallelism <= busy[spec.service]:
+        if before is not one:
+            if before.active and 0 < facts.policy(one.name).parallelism <= busy[spec.service]:
                 continue
             busy[spec.service] += 1
         found.append(one)
@@ -43,14 +46,24 @@ def _rested(facts: Facts, one: Instance, now: datetime) -> bool:
     return one.current and passed(facts, one, now, facts.policy(one.name).delay_s)
 
 
-def _settled(facts: Facts, name: str) -> bool:
-    """Say whether an allocation is as the update leaves it, so that those which depend on it may follow."""
-    one = facts.current.get(name)
-    if name in facts.held_back or (one is not None and one.desired is Desired.STOP):
-        return True
-    if one is None or one.desired is not Desired.RUN or facts.outdated(one):
-        return False
-    return one not in facts.on_trial or one.up or tolerated(facts, one)
+def _unsettled(facts: Facts) -> set[str]:
+    """Return the allocations that are not yet as the update leaves them, with all that depend on those."""
+    unproven = {one.name for one in facts.on_trial if not (one.up or tolerated(facts, one))}
+
+    def settled(name: str) -> bool:
+        one = facts.current.get(name)
+        if name in facts.held_back or (one is not None and one.desired is Desired.STOP):
+            return True
+        return (
+            one is not None and one.desired is Desired.RUN and not (facts.outdated(one) or name in unproven)
+        )
+
+    found = {name for name in facts.version if not settled(name)}
+    while more := {
+        name for name, one in facts.version.items() if name not in found and found & set(one.spec.depends_on)
+    }:
+        found |= more
+    return found
 
 
 def gap(facts: Facts, new: Instance) -> str:
@@ -64,7 +77,7 @@ def gap(facts: Facts, new: Instance) -> str:
 
 def in_way(facts: Facts, new: Instance) -> list[Instance]:
     """Return the instances that have to end before a new one runs."""
-    others = [one for one in facts.instances if not one.new and (one.live or one.active)]
+    others = facts.told_to_run
     # Names reach no other machine, so an ensemble node changes its machine as a whole.
     elsewhere = [one for one in others if one.node == new.node and one.machine.id != new.machine.id]
     together = any(one.name != new.name for one in elsewhere)
@@ -77,20 +90,27 @@ def in_way(facts: Facts, new: Instance) -> list[Instance]:
     return [one for one in others if hinders(one)]
 
 
-def has_failed(one: Instance) -> bool:
-    """Say whether an instance on trial will not get ready. A service may crash once, while it waits for another."""
+def has_failed(facts: Facts, one: Instance) -> bool:
+    """Say whether an instance on trial will not get ready.
+
+    Unless it is monitored, a service may crash once, as one does that finds another not ready yet.
+    """
     if not one.active:
-        return one.status is not AllocationStatus.COMPLETED
+        return not one.up
+    if facts.policy(one.name).monitor_s:
+        crashed = one.status is AllocationStatus.PENDING and one.cause in CRASHES
+        if crashed or one.early_ends:
+            return True
     return one.early_ends >= NUMBERS.update_early_ends_max or one.health == HealthState.UNHEALTHY
 
 
 def tolerated(facts: Facts, one: Instance) -> bool:
     """Say whether an instance has failed after its start, and the update goes on all the same."""
-    if one.new or not has_failed(one):
+    if one.new or not has_failed(facts, one):
         return False
     policy, service = facts.policy(one.name), facts.version[one.name].spec.service
     copies = {name for name, wanted in facts.version.items() if wanted.spec.service == service}
-    failures = sum(has_failed(other) for other in facts.on_trial if other.name in copies)
+    failures = sum(has_failed(facts, other) for other in facts.on_trial if other.name in copies)
     return policy.failure_action == CONTINUE or failures / len(copies) <= policy.max_failure_ratio
 
 

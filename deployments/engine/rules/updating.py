@@ -11,19 +11,24 @@ from deployments.engine.rules import placing, turns, wording
 from deployments.engine.rules.retiring import may_move
 from deployments.ensemble.model import PAUSE
 from deployments.rules.reasons import Line, not_placed
-from deployments.rules.states import GOING_BACK, Desired, UpdateState
+from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, UpdateState
 from node.pages.rules.formats import span
 
 
 def judge(facts: Facts, now: datetime) -> Iterator[Action]:
     """Give an update up if one of its instances fails, has no place, or takes too long."""
-    update = facts.update
-    if update is None or update.state is UpdateState.HALTED:
+    if (update := facts.update) is None:
+        return
+    bids = facts.bidding
+    if isinstance(bids, Unplaced) and not placing.former_homes(facts).keys().isdisjoint(bids.nodes):
+        yield Widen(f"{', '.join(bids.nodes)} cannot be placed where it ran")
+        return
+    if update.state is UpdateState.HALTED:
         return
     # An instance that a node or site has lost, or has not committed, is placed again.
     tried = (one for one in facts.on_trial if one.desired is not Desired.HOLD and not may_move(one))
-    if failed := [one for one in tried if turns.has_failed(one) and not turns.tolerated(facts, one)]:
-        ended = [one for one in failed if not one.live]
+    if failed := [one for one in tried if turns.has_failed(facts, one) and not turns.tolerated(facts, one)]:
+        ended = [one for one in failed if one.status is AllocationStatus.FAILED]
         yield _give_up(
             facts, update, wording.unfit(failed[0]), wording.failure_lines(facts, ended), failed[0]
         )
@@ -33,11 +38,8 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
         why = lines[0]["message"] if lines else facts.reason or "it has made no progress"
         begun = next((one for one in unready if not one.new), None)
         yield _give_up(facts, update, f"not ready within {span(update.patience_s)}: {why}", lines, begun)
-    elif isinstance(bids := facts.bidding, Unplaced):
-        if not update.anywhere and not placing.former_homes(facts).keys().isdisjoint(bids.nodes):
-            yield Widen(f"{', '.join(bids.nodes)} cannot be placed where it ran")
-        elif update.state is UpdateState.ROLLING:
-            yield _give_up(facts, update, not_placed(bids.nodes, bids.lines), bids.lines, None)
+    elif isinstance(bids, Unplaced) and update.state is UpdateState.ROLLING:
+        yield _give_up(facts, update, not_placed(bids.nodes, bids.lines), bids.lines, None)
     elif isinstance(bids, Uncommitted) and bids.final and not update.back:
         yield _give_up(facts, update, f"commit refused: {bids.detail}", bids.lines, None)
 

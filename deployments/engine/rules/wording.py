@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.engine.facts import Facts, Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
@@ -30,11 +31,15 @@ def failure(instance: Instance) -> str:
 
 def unfit(instance: Instance) -> str:
     """Return one sentence that says why an instance on trial has failed."""
+    if instance.status is AllocationStatus.COMPLETED:
+        return f"{instance} has ended, although it is to replace a service that runs"
     if not instance.live:
         return failure(instance)
     if instance.health == HealthState.UNHEALTHY:
         return f"{instance} is unhealthy: {instance.health_detail}"
     last = f", most recently: {explain(instance.cause, instance.detail)}" if instance.cause else ""
+    if instance.early_ends < NUMBERS.update_early_ends_max:
+        return f"{instance} has ended while it was monitored{last}"
     return f"{instance} has ended {instance.early_ends} times before it was up{last}"
 
 

@@ -16,28 +16,42 @@ from hypothesis.stateful import (
     RuleBasedStateMachine,
     initialize,
     invariant,
+    precondition,
     rule,
     run_state_machine_as_test,
 )
 
 from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
-from bench.sim.sites.world import Node, Weather
-from deployments.engine.facts import Instance
+from bench.sim.sites.world import Flaw, Node, Weather
+from deployments.engine.facts import Facts, Instance
+from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired, Status
+from deployments.rules.states import AllocationStatus, Desired, Status, UpdateState
 from deployments.rules.versions import Wanted
-from tests.unit.deployments.engine.any_order import rules
-from tests.unit.deployments.engine.any_order.network import NODES, Network, Step, wanted
+from tests.unit.deployments.engine.any_order import rules, updates
+from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
 
 # Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
 PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
 WHICH = st.integers(0, 5)
 NAMES = st.sampled_from(list(NODES))
 WEATHERS = st.sampled_from([Weather(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)])
+FLAWS = st.sampled_from([None, None, None, *Flaw])
+POLICIES = st.none() | st.builds(
+    UpdateSpec,
+    order=st.sampled_from(["", STOP_FIRST, START_FIRST]),
+    parallelism=st.sampled_from([1, 2, 0]),
+    delay_ns=st.sampled_from([0, 10 * 10**9]),
+    monitor_ns=st.sampled_from([0, 20 * 10**9]),
+    failure_action=st.sampled_from([UpdateSpec().failure_action, PAUSE, CONTINUE]),
+    max_failure_ratio=st.sampled_from([0.0, 0.0, 0.4]),
+)
+# What a version adds to the one before it, or drops.
+TOGGLED = st.sampled_from([(), (), ("mail", "cache"), ("cache",), ("migrate",), COPIES, COPIES[2:]])
 QUIET_S = 70.0
 # Names and numbers, which the statistics leave out.
-NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory)\b|\d+"
+NAMED = r"\w+[-.]\w+|\b(home|near|far|shop|post|memory|pool)\b|\d+"
 LAUNCHED = (Status.PROVISIONING, Status.RUNNING, Status.UPDATING)
 
 
@@ -52,18 +66,29 @@ class AnyOrder(RuleBasedStateMachine):
         whole=st.booleans(),
         staying=st.sets(st.sampled_from(sorted(set(NODES.values())))),
         pin=st.none() | WHICH,
+        tight=st.sets(WHICH),
+        more=st.sampled_from([("mail",), ("mail", "migrate"), COPIES]),
         weather=WEATHERS,
         pause_s=PAUSES,
     )
     def submit(
-        self, luck: int, whole: bool, staying: set[str], pin: int | None, weather: Weather, pause_s: float
+        self,
+        luck: int,
+        whole: bool,
+        staying: set[str],
+        pin: int | None,
+        tight: set[int],
+        more: tuple[str, ...],
+        weather: Weather,
+        pause_s: float,
     ) -> None:
         self.network, self.staying = Network(luck, whole=whole), staying
         self.network.weather, self.quiet = weather, False
         self.images = self._seen = 0
         if pin is not None:
             self.network.pins["post"] = list(self.network.nodes.values())[pin]
-        version = {name: self._wanted(name) for name in ("db", "web", "mail")}
+        self.network.tight = {list(self.network.nodes.values())[which] for which in tight}
+        version = self._version({}, {"db", "web", *more})
         self.deployment = Orchestrated(self.network, self.network.home, "d0", version)
         self._pass(pause_s)
 
@@ -72,6 +97,7 @@ class AnyOrder(RuleBasedStateMachine):
         self.network.weather = weather
         self._pass(pause_s)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(name=NAMES, stop=st.booleans(), pause_s=PAUSES)
     def stop_start_or_restart_an_allocation(self, name: str, stop: bool, pause_s: float) -> None:
         facts = self.deployment.rows
@@ -85,6 +111,7 @@ class AnyOrder(RuleBasedStateMachine):
                 self.deployment.start_allocation(one)
         self._pass(pause_s)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(pause_s=PAUSES, again_s=st.none() | PAUSES)
     def stop_and_start_the_deployment(self, pause_s: float, again_s: float | None) -> None:
         if self.network.home.up and not self.deployment.rows.ended:
@@ -94,24 +121,55 @@ class AnyOrder(RuleBasedStateMachine):
             self._start_deployment()
             self._pass(again_s, more=True)
 
-    @rule(changed=st.sets(NAMES), swap=st.booleans(), broken=st.booleans(), pause_s=PAUSES)
-    def want_a_new_version(self, changed: set[str], swap: bool, broken: bool, pause_s: float) -> None:
-        if self._takes_wishes() and not self.deployment.predecessors:
-            self.deployment.store(version=self._version(changed, swap=swap, broken=broken))
-            self.deployment.wake()
+    @rule(
+        changed=st.sets(NAMES) | st.just(set(NODES)),
+        toggled=TOGGLED,
+        flaw=FLAWS,
+        policy=POLICIES,
+        canary=st.sampled_from([0, 0, 1]),
+        pause_s=PAUSES,
+    )
+    def apply_a_version(
+        self,
+        changed: set[str],
+        toggled: tuple[str, ...],
+        flaw: Flaw | None,
+        policy: UpdateSpec | None,
+        canary: int,
+        pause_s: float,
+    ) -> None:
+        facts = self.deployment.rows
+        able = self._may_start() if facts.ended else self.network.home.up and facts.desired is Desired.RUN
+        if able and not self.deployment.predecessors:
+            kept = {name: one for name, one in facts.version.items() if name not in changed}
+            version = self._version(kept, facts.version.keys() ^ toggled, flaw, policy)
+            self.deployment.change_to(version, canary=canary)
         self._pass(pause_s)
 
+    @precondition(lambda self: self.deployment.rows.update is not None)
+    @rule(promote=st.booleans(), pause_s=PAUSES)
+    def promote_or_cancel_the_update(self, promote: bool, pause_s: float) -> None:
+        update = self.deployment.rows.update
+        if update and self._takes_wishes() and not update.back:
+            if promote and update.canary and update.state is not UpdateState.HALTED:
+                self.deployment.promote()
+            else:
+                self.deployment.cancel()
+        self._pass(pause_s)
+
+    @precondition(lambda self: self.may_disturb())
     @rule(broken=st.booleans(), pause_s=PAUSES)
     def replace_the_deployment(self, broken: bool, pause_s: float) -> None:
-        home = self.network.home
+        home, before = self.network.home, self.deployment.rows.version
         if home.up:
-            version = self._version({"mail", "cache"}, swap=False, broken=broken)
+            version = self._version({}, set(before), Flaw.NO_IMAGE if broken else None)
             unfinished = [one for one in home.deployments.values() if not one.rows.ended]
             self.deployment = Orchestrated(
                 self.network, home, f"d{len(home.deployments)}", version, unfinished
             )
         self._pass(pause_s)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(names=st.just(set(NODES)) | st.sets(NAMES), fails=st.booleans(), pause_s=PAUSES)
     def let_programs_end(self, names: set[str], fails: bool, pause_s: float) -> None:
         status = AllocationStatus.FAILED if fails else AllocationStatus.COMPLETED
@@ -120,21 +178,25 @@ class AnyOrder(RuleBasedStateMachine):
                 deployment.worker.end(one.key, status, "exit_code")
         self._pass(pause_s)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
     def switch_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
         node = self._node(which)
         self._for_a_while(lambda away: faults.power(self.network, node, on=not away), pause_s, ends=ends)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES, ends=st.booleans())
     def cut_a_machine_off(self, which: int, pause_s: float, ends: bool) -> None:
         node = self._node(which)
         self._for_a_while(lambda away: faults.cut(self.network, node, off=away), pause_s, ends=ends)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, pause_s=PAUSES)
     def crash_a_site(self, which: int, pause_s: float) -> None:
         site = self._node(which).site
         self._for_a_while(lambda away: faults.crash(self.network, site, away=away), pause_s, ends=True)
 
+    @precondition(lambda self: self.may_disturb())
     @rule(which=WHICH, guests=st.booleans(), pause_s=PAUSES)
     def drain_a_node_or_end_its_guest_hours(self, which: int, guests: bool, pause_s: float) -> None:
         node = self._node(which)
@@ -152,11 +214,11 @@ class AnyOrder(RuleBasedStateMachine):
             node.drained = node.reclaimed = False
             faults.cut(network, node, off=False)
             faults.power(network, node, on=True)
-        # A launch may need its whole deadline to fail.
-        for _ in range(15):
+        # A launch may need its whole deadline to fail, and so may an update and its way back.
+        for _ in range(30):
             before = len(network.steps)
             self._pass(QUIET_S, more=True)
-            calm = (one.rows.ended or one.rows.status is Status.RUNNING for one in network.deployments())
+            calm = (_calm(one.rows) for one in network.home.deployments.values())
             if len(network.steps) == before and all(calm):
                 break
         self.quiet = True
@@ -189,8 +251,17 @@ class AnyOrder(RuleBasedStateMachine):
             rules.sites_hold_what_is_wanted(self.network, deployment)
 
     @invariant()
+    def the_promises_of_updates_hold(self) -> None:
+        for check in updates.CHECKS:
+            self._each_step(check)
+
+    @invariant()
     def the_status_follows_the_arrows(self) -> None:
         self._each_step(rules.the_status_follows_the_arrows)
+
+    def may_disturb(self) -> bool:
+        """Say whether faults and stops may come now."""
+        return True
 
     def teardown(self) -> None:
         """End each example that has passed in peace, and then with the end of all deployments."""
@@ -204,7 +275,7 @@ class AnyOrder(RuleBasedStateMachine):
 
     def _check_at_rest(self) -> None:
         self.mend_everything_and_wait()
-        for name in (name for name in vars(AnyOrder) if name.startswith(("rule_", "the_status_"))):
+        for name in (name for name in vars(AnyOrder) if name.startswith(("rule_", "the_"))):
             getattr(self, name)()
 
     def _each_step(self, check: Callable[[Step], None]) -> None:
@@ -242,27 +313,56 @@ class AnyOrder(RuleBasedStateMachine):
         launched = facts.status in LAUNCHED and not facts.launching
         return self.network.home.up and launched and facts.desired is Desired.RUN
 
-    def _start_deployment(self, *chosen: Instance) -> None:
+    def _may_start(self) -> bool:
         deployment = self.deployment
         others = (one for one in self.network.home.deployments.values() if one not in deployment.predecessors)
         unconfirmed = any(one.cause == Cause.UNCONFIRMED for one in deployment.rows.instances)
-        if self.network.home.up and not unconfirmed and all(one.rows.ended for one in others):
-            deployment.start(chosen)
+        return self.network.home.up and not unconfirmed and all(one.rows.ended for one in others)
 
-    def _wanted(self, name: str) -> Wanted:
-        node = NODES[name]
-        pinned = node in self.network.pins
-        return wanted(name, image=str(self.images), redeploy=node not in self.staying, pinned=pinned)
+    def _start_deployment(self, *chosen: Instance) -> None:
+        if self._may_start():
+            self.deployment.start(chosen)
 
-    def _version(self, changed: set[str], *, swap: bool, broken: bool) -> dict[str, Wanted]:
-        """Return the wanted version with other images. `swap` exchanges `mail` and `cache`."""
+    def _version(
+        self,
+        kept: dict[str, Wanted],
+        names: set[str],
+        flaw: Flaw | None = None,
+        policy: UpdateSpec | None = None,
+    ) -> dict[str, Wanted]:
+        """Return a version with these allocations. All but the `kept` get a new image, and one of those the flaw."""
         self.images += 1
-        before = self.deployment.rows.version
-        names = sorted(before.keys() ^ {"mail", "cache"} if swap else before)
-        new = {name: self._wanted(name) for name in names if name in changed or name not in before}
-        if broken and new:
-            self.network.broken.add(new[min(new)].hash)
-        return {name: new.get(name) or before[name] for name in names}
+        network, version = self.network, {}
+        for name in (name for name in NODES if name in names):
+            one = version[name] = wanted(
+                name,
+                image=kept[name].hash.partition(":")[2] if name in kept else str(self.images),
+                redeploy=NODES[name] not in self.staying,
+                pinned=NODES[name] in network.pins,
+                policy=policy,
+                migrates="migrate" in names,
+            )
+            # An allocation keeps its hash when it gets another order.
+            if not one.gap():
+                network.single.discard(one.hash)
+            elif name not in kept:
+                network.single.add(one.hash)
+        if flaw and (new := sorted(names - kept.keys())):
+            network.flaws[version[network.chance.choice(new)].hash] = flaw
+        return version
+
+
+class AmidChanges(AnyOrder):
+    """Disturbs only a deployment that changes or has ended, which few examples would do by chance."""
+
+    def may_disturb(self) -> bool:
+        facts = self.deployment.rows
+        return facts.status is Status.UPDATING or facts.ended
+
+
+def _calm(facts: Facts) -> bool:
+    paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
+    return facts.ended or paused or facts.status is Status.RUNNING
 
 
 def _tell(step: Step) -> None:
@@ -279,8 +379,9 @@ def _tell(step: Step) -> None:
 
 
 @pytest.mark.parametrize(
-    "count", [50, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
+    "count", [40, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
 )
-def test_the_engine_keeps_its_rules_in_any_order(count: int) -> None:
+@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges])
+def test_the_engine_keeps_its_rules_in_any_order(machine: type[AnyOrder], count: int) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
-    run_state_machine_as_test(seed(20261227)(AnyOrder), settings=tried)
+    run_state_machine_as_test(seed(20261227)(machine), settings=tried)

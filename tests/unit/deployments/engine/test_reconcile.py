@@ -72,10 +72,10 @@ def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
     assert actions(facts("cache:2", running("mail"))) == ["ask for bids for cache"]
-    held = new("cache", current=True, desired=Desired.HOLD)
+    held = new("cache", current=True, desired=Desired.HOLD, in_way=("mail",))
     assert actions(facts("cache:2", running("mail"), held)) == ["prepare memory.cache"]
-    prepared = new("cache", current=True, prepared=True)
-    assert actions(facts("cache:2", running("mail"), prepared)) == ["retire post.mail"]
+    prepared = new("cache", current=True, prepared=True, in_way=("mail",))
+    assert actions(facts("cache:2", running("mail"), prepared)) == ["retire post.mail", "remove post.mail"]
 
 
 def test_an_ensemble_node_keeps_its_former_version_if_one_successor_cannot_be_prepared() -> None:

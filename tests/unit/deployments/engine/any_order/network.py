@@ -7,20 +7,40 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from bench.sim.sites.deployment import Deployment
-from bench.sim.sites.world import Node, World
+from bench.sim.sites.world import Flaw, Node, World
 from deployments.engine.facts import Instance, Machine
 from deployments.engine.plan import Plan
-from deployments.ensemble.model import AllocationSpec
+from deployments.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.rules.versions import Wanted
 
-# The ensemble node of each allocation that a version may have. `web` depends on `db`.
-NODES = {"db": "shop", "web": "shop", "mail": "post", "cache": "memory"}
+COPIES = ("api-1", "api-2", "api-3")
+# The ensemble node of each allocation that a version may have.
+NODES = {"db": "shop", "migrate": "shop", "web": "shop", "mail": "post", "cache": "memory"}
+NODES |= dict.fromkeys(COPIES, "pool")
+DATA = VolumeSpec(type="local", src="data", mount_destination="/data")
 ROUND_S = 0.3
 
 
-def wanted(name: str, *, image: str = "1", redeploy: bool = True, pinned: bool = False) -> Wanted:
-    """Return one allocation of a version."""
-    spec = AllocationSpec(name=name, type="service", depends_on=("db",) if name == "web" else ())
+def wanted(
+    name: str,
+    *,
+    image: str = "1",
+    redeploy: bool = True,
+    pinned: bool = False,
+    policy: UpdateSpec | None = None,
+    migrates: bool = False,
+) -> Wanted:
+    """Return one allocation of a version. `db` writes to a volume, and `web` depends on it and on `migrate`."""
+    needs = {"migrate": ("db",), "web": ("db", "migrate") if migrates else ("db",)}
+    spec = AllocationSpec(
+        name=name,
+        type="task" if name == "migrate" else "service",
+        ready_when=COMPLETED if name == "migrate" else STARTED,
+        depends_on=needs.get(name, ()),
+        volumes=(DATA,) if name == "db" else (),
+        copy_of="api" if name in COPIES else "",
+        update=policy,
+    )
     return Wanted(spec=spec, node=NODES[name], hash=f"{name}:{image}", redeploy=redeploy, pinned=pinned)
 
 
@@ -37,7 +57,7 @@ class Step:
 
 @dataclass(frozen=True)
 class Overlap:
-    """An instance that ran while another one of its name started."""
+    """An instance that ran while another one started that must not run beside it."""
 
     deployment: Deployment
     instance: Instance
@@ -49,12 +69,16 @@ class Overlap:
 class Network(World):
     """`home` orchestrates. Any node that works and takes guests may win a round."""
 
+    up_s = 2.0
+
     def __init__(self, seed: int, *, whole: bool) -> None:
         super().__init__(random.Random(seed))
         self.home = self.add_site("home", 3)
         self.add_site("near", 2)
         self.add_site("far", 1, whole=whole)
         self.pins: dict[str, Node] = {}  # by ensemble node
+        self.tight: set[Node] = set()  # these have no room for two versions
+        self.single: set[str] = set()  # the hashes of allocations that never start beside another version
         self.steps: list[Step] = []
         self.overlaps: list[Overlap] = []
 
@@ -81,6 +105,8 @@ class Network(World):
             and self.keeps_bid(deployment.rows.id, node, names)
             and (node.site is self.home or (node.site.reachable and self.home.reachable))
         ]
+        if any(self.flaws.get(deployment.rows.version[name].hash) is Flaw.TOO_LARGE for name in names):
+            return ROUND_S, {}
         winners = {}
         for name in deployment.rows.nodes_of(tuple(names)):
             only = self.nodes[homes[name].id] if name in homes else self.pins.get(name)
@@ -94,6 +120,12 @@ class Network(World):
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
         return node.works and not (node.drained or node.reclaimed)
 
+    def in_way(self, deployment: Deployment, instance: Instance) -> tuple[str, ...]:
+        rows = deployment.rows
+        there = (one for one in rows.live if one.machine.id == instance.machine.id and rows.outdated(one))
+        names = {one.name for one in there if one.name == instance.name or one.name not in rows.version}
+        return tuple(sorted(names)) if self.nodes[instance.machine.id] in self.tight else ()
+
     def stepped(self, deployment: Deployment, plan: Plan) -> None:
         here = (one for each in self.deployments() for one in each.rows.live if not one.site)
         prepared = frozenset(one.key for one in here if one.prepared or self._only_commits(one))
@@ -102,11 +134,23 @@ class Network(World):
 
     def started(self, deployment: Deployment, instance: Instance) -> None:
         for node, other, one in self.executions():
-            if one.name == instance.name:
+            if self._clash(deployment, instance, other, one):
                 # The exception of docs/across.md: a provider has not yet given up a node that it cannot reach.
                 kept = node.works or node.site is self.home or (one.fenced and not one.live)
                 ended = self.home.deployments[other.rows.id].rows.ended
                 self.overlaps.append(Overlap(other, one, deployment, kept, ended))
+
+    def _clash(self, starting: Deployment, new: Instance, other: Deployment, one: Instance) -> bool:
+        """Say whether `new` must not start while `one` runs."""
+        if starting.rows.id != other.rows.id:
+            return one.name == new.name
+        if one.machine.id == new.machine.id and one.round < new.round and one.name in new.in_way:
+            return one.hash != getattr(
+                self.home.deployments[other.rows.id].rows.version.get(one.name), "hash", ""
+            )
+        # The former one of two that run side by side may restart.
+        later = max(one, new, key=lambda each: each.round)
+        return one.name == new.name and (one.hash == new.hash or later.hash in self.single)
 
     def _only_commits(self, one: Instance) -> bool:
         """Say whether an instance is on a site of an earlier release, which prepares nothing but its room."""

@@ -7,13 +7,13 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from bench.sim.sites.orchestrator import Orchestrated
-from bench.sim.sites.world import BEGIN
+from bench.sim.sites.world import BEGIN, Flaw
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.retiring import may_move
 from deployments.rules.failures import Cause
-from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status
+from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status, UpdateState
 from tests.unit.deployments.engine.any_order.network import Network, Step
 
 
@@ -27,14 +27,17 @@ def nothing_runs_twice(network: Network) -> None:
 
 
 def only_a_prepared_successor_stops_what_works(step: Step) -> None:
-    facts = step.plan.facts
+    facts = wanted_by(step)
     successors = [one for one in facts.active if not facts.outdated(one)]
     ready = {one.name for one in successors if one.key in step.prepared or one.desired is Desired.RUN}
     complete = ready | {one.name for one in facts.current.values() if not (one.active or one.retired)}
-    for one in _stopped(step):
+    for one in (one for one in stopped_by(step) if one.current):
         replaced = facts.outdated(one) and (one.name in ready if one.name in facts.version else True)
-        dropped_early = one.name not in facts.version and not facts.version.keys() <= complete
-        assert _has_cause(step, one) or (replaced and not dropped_early), (
+        dropped_early = (
+            one.name not in facts.version and not facts.version.keys() - facts.held_back <= complete
+        )
+        needed = any(one.name in new.in_way and new.key in step.prepared for new in successors)
+        assert has_cause(step, one) or needed or (replaced and not dropped_early), (
             f"nothing justifies the stop of {one.key}"
         )
     if any(isinstance(action, StopPredecessors) for action in step.plan.actions):
@@ -43,15 +46,15 @@ def only_a_prepared_successor_stops_what_works(step: Step) -> None:
 
 
 def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
-    facts, expected = step.plan.facts, step.plan.expected
+    facts, expected = wanted_by(step), step.plan.expected
     if facts.job is not None:
         return
 
     def unchanged(one: Instance) -> bool:
         return one.name in facts.version and facts.version[one.name].hash == one.hash
 
-    for one in filter(unchanged, _stopped(step)):
-        assert _has_cause(step, one), f"{one.key} has not changed, and is stopped"
+    for one in filter(unchanged, stopped_by(step)):
+        assert has_cause(step, one) or not one.current, f"{one.key} has not changed, and is stopped"
     staying = {one.name for one in expected.instances if unchanged(one) and not one.retired}
     for action in step.plan.actions:
         if isinstance(action, OnAllocations):
@@ -64,7 +67,9 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
     if facts.launching or (facts.job is not None and facts.job.whole):
         return  # these are all or nothing
     lost = {site for site, part in step.plan.expected.parts.items() if part.lost_at}
-    for node in {one.node for one in _harmed(step.plan) if one.site not in lost}:
+    # An update is about the whole deployment.
+    suffering = [one for one in _harmed(step.plan) if not (one.beside or wanted_by(step).outdated(one))]
+    for node in {one.node for one in suffering if one.site not in lost and not facts.whole(one)}:
         own = tuple(one for one in facts.instances if one.node == node)
         alone = replace(
             facts,
@@ -72,9 +77,10 @@ def trouble_stays_with_its_ensemble_node(step: Step) -> None:
             version={name: one for name, one in facts.version.items() if one.node == node},
             parts={site: part for site, part in facts.parts.items() if site in {one.site for one in own}},
             bidding=None,
+            update=None,
         )
-        harmed = {one.key for one in _harmed(step.plan) if one.node == node}
-        assert harmed <= {one.key for one in _harmed(reconcile(alone, _time(step)))}, (
+        harmed = {one.key for one in suffering if one.node == node}
+        assert harmed <= {one.key for one in _harmed(reconcile(alone, time_of(step)))}, (
             f"{node} suffers for another"
         )
 
@@ -88,7 +94,13 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     facts = deployment.observe()
     running = {one.key for _, each, one in network.executions() if each.rows.id == facts.id}
     assert running == {one.key for one in facts.instances if one.status is AllocationStatus.RUNNING}
-    if facts.status is Status.UPDATING and _needs_a_second_part(network, facts):
+    if facts.update is not None:
+        assert facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED), "an update does not end"
+        assert facts.status is Status.UPDATING
+        return
+    flaws = {network.flaws.get(one.hash) for one in facts.version.values()}
+    hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
+    if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
         return
     plan = reconcile(facts, network.now)
     assert plan.empty, f"{deployment} goes on: {list(map(str, plan.actions))}"
@@ -103,8 +115,11 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
         assert all(one.node in busy for one in facts.instances if may_move(one)), (
             "something lost has not moved"
         )
-        broken = any(one.new and one.hash in network.broken for one in facts.instances)
-        assert running == {one.key for one in facts.active if not (broken and one.new)}
+        broken = any(one.new and one.hash in network.flaws for one in facts.instances)
+        assert hopeless or running == {one.key for one in facts.active if not (broken and one.new)}
+        assert all(one.current for one in facts.instances if one.key in running)
+        if others := [one.key for one in facts.active if facts.outdated(one)]:
+            assert "going back has failed" in facts.reason or broken, f"{others} have another version"
 
 
 def sites_hold_what_is_wanted(network: Network, deployment: Orchestrated) -> None:
@@ -125,7 +140,17 @@ def the_status_follows_the_arrows(step: Step) -> None:
     assert after is before or after in ARROWS[before], f"{step.deployment}: {before} -> {after}"
 
 
-def _time(step: Step) -> datetime:
+def wanted_by(step: Step) -> Facts:
+    """Return the facts before a step with the version that it wants, which is another one if it goes back."""
+    facts, expected = step.plan.facts, step.plan.expected
+    return (
+        facts
+        if facts.version is expected.version
+        else replace(facts, version=expected.version, update=expected.update)
+    )
+
+
+def time_of(step: Step) -> datetime:
     return BEGIN + timedelta(seconds=step.at)
 
 
@@ -135,20 +160,20 @@ def _harmed(plan: Plan) -> list[Instance]:
     return [one for one in plan.facts.active if one.desired is Desired.RUN and one.key not in left]
 
 
-def _stopped(step: Step) -> list[Instance]:
+def stopped_by(step: Step) -> list[Instance]:
     """Return the instances that really run, and that the plan stops."""
     live = {one.key for one in step.plan.expected.live}
     return [one for one in _harmed(step.plan) if one.key in step.running and one.key in live]
 
 
-def _has_cause(step: Step, one: Instance) -> bool:
+def has_cause(step: Step, one: Instance) -> bool:
     """Say whether a named cause other than a successor stops an instance."""
     facts = step.plan.facts
     if facts.desired is Desired.STOP or one.machine.reclaimed:
         return True
     if (job := facts.job) is None:
-        return facts.launching  # it is all or nothing
-    return job.whole or (one.leased and _time(step) > job.confirmed_at + timedelta(seconds=job.lease_s))
+        return facts.launching or facts.whole(one)  # these are all or nothing
+    return job.whole or (one.leased and time_of(step) > job.confirmed_at + timedelta(seconds=job.lease_s))
 
 
 def _needs_a_second_part(network: Network, facts: Facts) -> bool:

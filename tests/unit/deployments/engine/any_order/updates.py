@@ -1,0 +1,117 @@
+"""What an update promises beyond the six rules. Each check judges one step of an orchestrator."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+from deployments.engine.facts import Facts, Instance
+from deployments.engine.plan import Conclude, OnAllocations
+from deployments.ensemble.model import CONTINUE
+from deployments.rules.states import AllocationStatus, Desired, UpdateState
+from tests.unit.deployments.engine.any_order.network import COPIES, Step
+from tests.unit.deployments.engine.any_order.rules import has_cause, stopped_by, time_of, wanted_by
+
+
+def a_start_first_service_keeps_serving(step: Step) -> None:
+    facts, expected = wanted_by(step), step.plan.expected
+    for one in _replaced(step):
+        others = [new for new in facts.active if not facts.outdated(new)]
+        moves = any(new.node == one.node and new.machine.id != one.machine.id for new in others)
+        no_room = any(one.name in new.in_way or (new.name == one.name and facts.whole(new)) for new in others)
+        if not (
+            facts.version[one.name].gap(back=_back(facts)) or no_room or moves or _lenient(facts, one.name)
+        ):
+            successor = expected.current[one.name]
+            assert successor.key != one.key, f"{one.key} is stopped before its successor runs"
+            assert successor.up, f"{one.key} is stopped before its successor is up"
+
+
+def copies_go_a_few_at_a_time(step: Step) -> None:
+    """A copy's turn comes only while fewer than `parallelism` others are on their way or within their delay."""
+    facts, expected = wanted_by(step), step.plan.expected
+    begun = {one.name for one in _told_to_run(step) if facts.serving(one.name)}
+    begun |= {one.name for one in _replaced(step) if expected.current[one.name].key == one.key}
+    copies = [one for one in facts.live if one.name in COPIES]
+    # Copies that leave their machine go together.
+    if not (begun := begun & set(COPIES)) or len({one.machine.id for one in copies}) > 1:
+        return
+    policy = facts.policy(min(begun))
+    rested_before = time_of(step) - timedelta(seconds=policy.delay_s)
+    tried = (one for one in facts.on_trial if one in copies and one.desired is Desired.RUN)
+    others = {one.name for one in tried if not (one.up_at and one.up_at <= rested_before)}
+    on_their_way = begun if _lenient(facts, min(begun)) else begun | others
+    assert not 0 < policy.parallelism < len(on_their_way), f"{sorted(on_their_way)} go at once"
+
+
+def dependencies_go_first(step: Step) -> None:
+    """A service that works is replaced only when what it depends on has the new version, and is up."""
+    facts, expected = wanted_by(step), step.plan.expected
+    for one in (one for one in _told_to_run(step) if facts.update and facts.serving(one.name)):
+        for name in set(facts.version[one.name].spec.depends_on) - facts.held_back:
+            needed = expected.current[name]
+            if needed.desired is not Desired.STOP and not _lenient(facts, name):
+                assert not facts.outdated(needed), f"{one.key} runs before the new {name}"
+                assert needed.up or needed not in expected.on_trial, f"{one.key} runs before {name} is up"
+
+
+def nothing_starts_before_its_dependencies(step: Step) -> None:
+    facts, expected = wanted_by(step), step.plan.expected
+    waiting = {one.key for one in facts.live if not one.begun and not one.site}
+    for one in (
+        one for one in expected.live if one.key in waiting and one.begun and one.name in facts.version
+    ):
+        for name in facts.version[one.name].spec.depends_on:
+            needed = expected.current.get(name)
+            assert needed is None or needed.ready or not needed.active, f"{one.key} starts before {name}"
+
+
+def a_completed_task_runs_again_only_if_it_has_changed(step: Step) -> None:
+    facts = wanted_by(step)
+    if facts.update is None or step.plan.expected.update is None:
+        return
+    done = (one for one in facts.current.values() if one.status is AllocationStatus.COMPLETED)
+    for one in (one for one in done if not (facts.outdated(one) or one.retired or facts.whole(one))):
+        assert not step.plan.expected.current[one.name].retired or one.resuming, f"{one.key} is retired"
+        assert not any(
+            isinstance(each, OnAllocations) and one.name in each.names for each in step.plan.actions
+        )
+
+
+def an_update_is_done_when_its_version_works(step: Step) -> None:
+    if any(isinstance(one, Conclude) and one.state is UpdateState.DONE for one in step.plan.actions):
+        facts = step.plan.expected
+        assert not any(facts.outdated(one) for one in facts.active), "the former version still runs"
+        for one in step.plan.facts.on_trial:
+            now = facts.current[one.name]
+            assert now.up or _lenient(step.plan.facts, one.name), f"{now.key} is not up"
+
+
+def _replaced(step: Step) -> list[Instance]:
+    """Return the instances that serve, and that an update stops for their successors."""
+    facts = wanted_by(step)
+    stopped = (one for one in stopped_by(step) if one.current and not has_cause(step, one))
+    return [one for one in stopped if facts.update and one.name in facts.version]
+
+
+def _told_to_run(step: Step) -> list[Instance]:
+    new = {one.key for one in step.plan.facts.instances if one.new and step.plan.facts.job is None}
+    return [one for one in step.plan.expected.instances if one.key in new and one.desired is Desired.RUN]
+
+
+def _back(facts: Facts) -> bool:
+    return facts.update is not None and facts.update.back
+
+
+def _lenient(facts: Facts, name: str) -> bool:
+    policy = facts.policy(name)
+    return policy.failure_action == CONTINUE or policy.max_failure_ratio > 0
+
+
+CHECKS = (
+    a_start_first_service_keeps_serving,
+    copies_go_a_few_at_a_time,
+    dependencies_go_first,
+    nothing_starts_before_its_dependencies,
+    a_completed_task_runs_again_only_if_it_has_changed,
+    an_update_is_done_when_its_version_works,
+)
