@@ -79,6 +79,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         max_runtime_s=request.max_runtime_s,
         team=own_team(call.invoker, request.team, call.path) if request.team else None,
         replace_same=request.replace,
+        pull=request.pull,
     )
     warnings = [problem.document() for problem in warnings_before(call.invoker, given)]
     told = notices_of(deployment.pk)

@@ -17,6 +17,7 @@ PUBLIC_SAYS = (
     "Ports that people open without a login: allocation, port, access, web_name, domain, link_ends_at, words."
 )
 OUTCOME_SAYS = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
+PULL_SAYS = "Ask the registries for the images that the tags name now, and run those."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
 USAGE_SAYS = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
 # The original writes a status as its place in this order.
@@ -73,6 +74,7 @@ class NewDeploymentRequest(Message):
         description="Replace your deployments of the same name. They run until this one is prepared, and keep running "
         "if that fails.",
     )
+    pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from deployments.formats.entries import Entry
 from deployments.formats.repository import Repository
@@ -174,6 +174,9 @@ class FileStore(Protocol):
     def entries(self, digest: str) -> Iterator[Entry]:
         """Yield what a bundle has."""
 
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of a file."""
+
     def has(self, digest: str) -> bool:
         """Say whether a bundle was complete, and keep it for a while."""
 
@@ -226,6 +229,8 @@ class Outside:
     results: ResultSource | None = None
     # Stores the files of a Git repository for an owner, from the owner's DID.
     repository: Callable[[str, Repository], Fetched] | None = None
+    # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.
+    digest: Callable[[Mapping[str, Any]], str] | None = None
 
 
 OUTSIDE = Outside()

@@ -18,6 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import sites_to_ask
+from deployments.content.services import pulled
 from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
@@ -110,11 +111,12 @@ def deployment_submit(
     max_runtime_s: float | None = None,
     team: Team | None = None,
     replace_same: bool = False,
+    pull: bool = False,
 ) -> Deployment:
     """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
 
     `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
-    one is prepared.
+    one is prepared. `pull`: it runs the images that the tags name in their registries now.
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
@@ -124,6 +126,7 @@ def deployment_submit(
         config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
     config, bounded = completed(owner, config)
     refuse_unready(owner, node, config)
+    config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
     wait_s = _queue_seconds(queue_s) if queue else None
     if queue:

@@ -20,6 +20,7 @@ class WorkersConfig(AppConfig):
         from workers.executors.registry import container_name
         from workers.files.git import fetched
         from workers.files.store import Store
+        from workers.image.tags import digest_of
         from workers.log.source import AllocationLogs
         from workers.p2p.control import SOCKET
         from workers.probes import MachineProbe
@@ -42,4 +43,5 @@ class WorkersConfig(AppConfig):
         DEPLOYMENTS.results = AllocationResults()
         DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
         DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)
+        DEPLOYMENTS.digest = digest_of
         DEPLOYMENTS.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)

@@ -334,6 +334,7 @@ class Numbers(BidNumbers):
     images_max_bytes: int = 512 * (1 << 30)  # of the container images that are in use on a node
     # Images that the site has pulled: how often it looks at them, and how long it keeps one that nothing uses.
     image_look_s: float = 60.0
+    versions_kept: int = 5  # of a deployment, whose images and files do not expire
     image_kept_s: float = 14 * 86_400.0
     image_build_s: float = 3_600.0  # for the build of an image on its node
     image_failure_kept_s: float = 86_400.0  # for the reason of a pull that failed

@@ -7,6 +7,7 @@ from django.db import transaction
 from capabilities.rules.numbers import NUMBERS
 from deployments.change import messages
 from deployments.change.services import change_apply, change_of, lock
+from deployments.content.services import Counts
 from deployments.engine.changes import update_cancel, update_promote
 from deployments.messages import DeploymentRequest
 from deployments.selectors import deployment_get
@@ -26,7 +27,12 @@ def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.U
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     given = read_given(request.ensemble, strict=request.strict)
     change = change_of(
-        deployment, call.invoker, given.parsed.required(), source=given.text, parsed=given.parsed
+        deployment,
+        call.invoker,
+        given.parsed.required(),
+        source=given.text,
+        parsed=given.parsed,
+        counts=Counts.TAGS if request.pull else Counts.SECRETS,
     )
     version = change_apply(
         change, now=call.now, note=request.note, canary=request.canary, deadline_s=request.deadline_s

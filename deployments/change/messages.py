@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic import Field
 
-from deployments.messages import AGREED_SAYS
+from deployments.messages import AGREED_SAYS, PULL_SAYS
 from node.actors.rules.message import Message
 
 
@@ -27,6 +27,7 @@ class UpdateRequest(Message):
         gt=0,
         description="It goes back after so many seconds without progress; default: 600.",
     )
+    pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
     strict: bool = Field(False, alias="Strict", description="Refuse an ensemble that causes warnings.")
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -11,6 +12,7 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import not_found
 from deployments.bids.services.bidding import demand_of
+from deployments.content.services import Counts, revised
 from deployments.engine.advance import locked
 from deployments.engine.changes import change_to
 from deployments.engine.wishes import deployment_start
@@ -36,15 +38,24 @@ class Change:
     source: str
     notices: list[str]
     parsed: Parsed | None
+    # Why allocations change, where their members do not show it.
+    causes: Mapping[str, Sequence[str]]
 
 
 def change_of(
-    deployment: Deployment, author: Identity, ensemble: Ensemble, *, source: str, parsed: Parsed | None = None
+    deployment: Deployment,
+    author: Identity,
+    ensemble: Ensemble,
+    *,
+    source: str,
+    parsed: Parsed | None = None,
+    counts: Counts = Counts.SECRETS,
 ) -> Change:
     """Check an ensemble as the next version. Raise Refusal if it could never run."""
     config, notices = completed(deployment.owner, names_adopted(ensemble, ensemble_in(deployment.version_id)))
     refuse_unready(deployment.owner, deployment.orchestrator, config)
-    return Change(deployment, author, config, source, notices, parsed)
+    made = revised(deployment, config, counts)
+    return Change(deployment, author, made.ensemble, source, notices, parsed, made.causes)
 
 
 def change_apply(

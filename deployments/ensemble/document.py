@@ -60,6 +60,7 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "copy_of": spec.copy_of,
         "update": _update_document(spec.update) if spec.update else None,
         "rollback": _update_document(spec.rollback) if spec.rollback else None,
+        "revision": spec.revision,
     }
     required = ("type", "executor", "resources", "execution", "dns_name", "failure_recovery")
     return {key: value for key, value in body.items() if value or key in required}
@@ -226,6 +227,7 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         copy_of=body.get("copy_of", ""),
         update=_update_of(body.get("update")),
         rollback=_update_of(body.get("rollback")),
+        revision=body.get("revision", ""),
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from typing import Any, Final
@@ -200,6 +200,7 @@ class AllocationSpec:
     `ready_when` whether dependents wait for its start (and health) or for its end. `results` are the paths of files and
     folders that the site keeps when an attempt ends. `copy_of` names the service of which it is one of several copies.
     Only `Parsed.written` has `replicas` and `spread`: the parser makes copies of them.
+    The site draws a new `revision` whenever a version changes what it runs, be that only a secret's value.
     """
 
     name: str
@@ -224,6 +225,11 @@ class AllocationSpec:
     spread: bool = False
     update: UpdateSpec | None = None
     rollback: UpdateSpec | None = None
+    revision: str = ""
+
+    def with_params(self, params: Mapping[str, Any]) -> AllocationSpec:
+        """Return it with other parameters of its execution."""
+        return replace(self, execution=replace(self.execution, params=params))
 
     @property
     def service(self) -> str:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import posixpath
+from collections.abc import Mapping
 from dataclasses import asdict
 from typing import Any
 
-from django.db.models import Q
+from django.db.models import QuerySet
 
 from capabilities.connections import disconnect
 from capabilities.limits.supplies import SharedSupply
@@ -14,20 +15,22 @@ from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.allocation.services.kept import resumable
+from deployments.allocation.services.kept import startable_deployments
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
+from deployments.formats.entries import FOLDER, LINK, text_of
+from deployments.formats.ignore import Ignored
 from deployments.formats.repository import Repository
 from deployments.formats.results import Left
-from deployments.models import Allocation, Deployment, VmImage
+from deployments.models import Allocation, Version, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
-from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.services.timeline import record
+from deployments.version.selectors import earlier_in_use, versions_in_use, versions_kept
 from node.machine.rules.quantities import show_bytes
 from node.selectors import host_node
 
-# The kind of the lines about results on a timeline.
+LINKS_MAX = 8
 FETCHES = SharedSupply("fetches of repositories", "git_fetches_at_once", "busy", "try again soon", status=503)
 
 
@@ -47,6 +50,22 @@ def store_with(owner: Identity, digest: str) -> FileStore:
     """Return the store that has a bundle for an owner: their own, or the shared one."""
     own, shared = store_of(owner), shared_store()
     return shared if not own.has(digest) and shared.has(digest) else own
+
+
+def ignored_by_build(store: FileStore, digest: str, dockerfile: str) -> Ignored:
+    """Return what the ignore files of a bundle leave out of an image. Raise Refusal if they are invalid."""
+
+    def read(path: str) -> bytes | None:
+        for _ in range(LINKS_MAX):
+            entry = next((one for one in store.entries(digest) if text_of(one.path) == path), None)
+            if entry is None or entry.type == FOLDER:
+                break
+            if entry.type != LINK:
+                return next(store.content(entry), b"")  # a chunk is larger than an ignore file may be
+            path = posixpath.normpath(posixpath.join(posixpath.dirname(path), text_of(entry.to)))
+        return None
+
+    return Ignored.for_build(read, dockerfile)
 
 
 def fetch(owner: Identity, repository: Repository) -> Fetched:
@@ -104,19 +123,23 @@ def demand_bundles(owner: Identity, ensemble: Ensemble) -> None:
 
 
 def files_in_use() -> set[str]:
-    """Return the digests of uploaded files and the checksums of downloads that deployments and named images use.
-
-    A stopped deployment needs its files to start again in its kept containers.
-    """
-    needing = Q(status__in=states.UNFINISHED) | Q(pk__in=resumable().values("deployment"))
-    rows = Deployment.objects.filter(needing).values_list("version__ensemble", flat=True)
+    """Return the digests of uploaded files and the checksums of downloads that deployments and named images use."""
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
-    return {digest for document in rows.iterator() for digest in _files(document)} | set(named)
+    deployments = startable_deployments()
+    earlier = {one for _, spec in earlier_in_use(deployments) for one in _files(spec.execution.params)}
+    return _files_of(versions_in_use(deployments)) | earlier | set(named)
 
 
-def _files(document: dict[str, dict[str, dict[str, dict[str, dict[str, object]]]]]) -> Iterable[str]:
-    for body in document["V1"]["allocations"].values():
-        params = body["execution"].get("params")
-        if isinstance(params, dict):
-            yield from bundles_of(params)
-            yield from downloads_of(params)
+def files_kept() -> set[str]:
+    """Return those of the last versions, to which somebody may go back."""
+    return _files_of(versions_kept(startable_deployments()))
+
+
+def _files_of(versions: QuerySet[Version]) -> set[str]:
+    documents = versions.values_list("ensemble", flat=True).iterator()
+    bodies = (body for document in documents for body in document["V1"]["allocations"].values())
+    return {digest for body in bodies for digest in _files(body["execution"].get("params") or {})}
+
+
+def _files(params: Mapping[str, Any]) -> list[str]:
+    return [*bundles_of(params), *downloads_of(params)]

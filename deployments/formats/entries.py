@@ -12,10 +12,12 @@ seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that.
 
 from __future__ import annotations
 
+import heapq
 import json
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from itertools import groupby, repeat
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Final
 
@@ -48,6 +50,7 @@ class Entry:
 
     `within`: the shared chunk that holds a small file, and where it begins. It says nothing about the file itself.
     `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
+    Entries that differ only in these two are equal.
     """
 
     path: bytes
@@ -57,7 +60,7 @@ class Entry:
     chunks: tuple[str, ...] = ()
     to: bytes = b""
     within: tuple[str, int] | None = field(default=None, compare=False)
-    modified: str = ""
+    modified: str = field(default="", compare=False)
 
     @property
     def steps(self) -> tuple[bytes, ...]:
@@ -178,16 +181,18 @@ def checked(entries: Iterable[Entry], *, most: int, most_bytes: int) -> Iterator
         raise Unfit("there is no entry")
 
 
+def side_by_side(*lists: Iterable[Entry]) -> Iterator[list[Entry | None]]:
+    """Yield for each path what each list has there. All come in the usual order."""
+    numbered = [zip(entries, repeat(number)) for number, entries in enumerate(lists)]
+    merged = heapq.merge(*numbered, key=lambda pair: pair[0].steps)
+    for _, pairs in groupby(merged, key=lambda pair: pair[0].path):
+        found = {number: entry for entry, number in pairs}
+        yield [found.get(number) for number in range(len(lists))]
+
+
 def changes(before: Iterable[Entry], now: Iterable[Entry]) -> Iterator[tuple[Entry | None, Entry]]:
-    """Yield the entries that are new or different `now`, each with the one `before`. Both come in the usual order."""
-    earlier = iter(before)
-    last = next(earlier, None)
-    for entry in now:
-        while last is not None and last.steps < entry.steps:
-            last = next(earlier, None)
-        same = last if last is not None and last.steps == entry.steps else None
-        if same != entry:
-            yield same, entry
+    """Yield the entries that are new or different `now`, each with the one `before`."""
+    return ((old, new) for old, new in side_by_side(before, now) if new and old != new)
 
 
 def time_of(nanoseconds: int) -> str:

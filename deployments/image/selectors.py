@@ -12,7 +12,7 @@ from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from deployments.ensemble.members.container import BUILD
-from deployments.image.rules import image_of
+from deployments.image.rules import Ran, image_of
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.users import Users
@@ -63,8 +63,13 @@ def images_used_on(node: Node) -> set[str]:
     rows = Allocation.objects.filter(node=node, executor="docker").exclude(
         status__in=states.ALLOCATION_TERMINAL
     )
-    names = rows.order_by().values_list("spec__execution__params__image", flat=True).distinct()
-    return {*map(str, names), *_built(rows).values()}
+    return images_of(rows)
+
+
+def images_of(rows: QuerySet[Allocation]) -> set[str]:
+    """Return the ids of the images that these instances have, and the names of those that they will get."""
+    names = rows.order_by().values_list("image", "spec__execution__params__image").distinct()
+    return {Ran.parse(had).image_id or str(name) for had, name in names} | set(_built(rows).values())
 
 
 def images_awaited_on(node: Node) -> set[str]:
@@ -101,8 +106,11 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
     kept = Q(pk__in=KeptContainer.objects.values("allocation_id"))
     rows = rows.filter(~Q(status__in=states.ALLOCATION_TERMINAL) | kept).order_by("pk")
     built = _built(rows)
-    names = rows.values_list("pk", "deployment_id", "node_id", "spec__execution__params__image")
-    lines = [(pk, deployment, node_id, built.get(pk, name)) for pk, deployment, node_id, name in names]
+    names = rows.values_list("pk", "deployment_id", "node_id", "image", "spec__execution__params__image")
+    lines = [
+        (pk, deployment, node_id, Ran.parse(had).image_id or built.get(pk, name))
+        for pk, deployment, node_id, had, name in names
+    ]
     machines = {row.node for row in images}
     lines += [
         (one.key, one.deployment_id, node.pk, _awaited(one))

@@ -38,7 +38,9 @@ class Allocation(Recorded, Leased):
     not_recorded = (
         "spec",
         "granted",
+        "image",
         "image_check",
+        "notices",
         "lasts_s",
         "detail",
         "progress",
@@ -91,6 +93,10 @@ class Allocation(Recorded, Leased):
     )
     granted = models.JSONField(
         default=dict, blank=True, help_text="The resources that its node has committed to it."
+    )
+    image = models.TextField(
+        blank=True,
+        help_text="The id of the image that it had last, then NAME@DIGEST of it or of the bases of its build.",
     )
     image_check = models.JSONField(
         null=True, blank=True, help_text="The health check that the image of its attempt brings."
@@ -145,6 +151,10 @@ class Allocation(Recorded, Leased):
     notes = models.TextField(
         blank=True,
         help_text="The settings that the node could not apply, such as a limit; one sentence a line.",
+    )
+    notices = models.TextField(
+        blank=True,
+        help_text="The last lines that its node has written on the timeline, for its orchestrator.",
     )
     attempt = models.PositiveIntegerField(default=0)
     up_at = models.DateTimeField(

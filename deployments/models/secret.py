@@ -57,6 +57,9 @@ class AllocationSecrets(models.Model):
         Allocation, primary_key=True, on_delete=models.CASCADE, related_name="had_secrets"
     )
     sealed = models.BinaryField()
+    given = models.BinaryField(
+        default=b"", help_text="The values for its last start, sealed for the site that orchestrates it."
+    )
 
     class Meta:
         verbose_name_plural = "allocation secrets"

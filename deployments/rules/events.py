@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from enum import StrEnum
 
+# The longest text that a report of another site may have.
+TEXT_MAX = 4_000
+
 
 class EventKind(StrEnum):
     """The subject of a line on the timeline. Programs filter by these values."""

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, dataclass, replace
-from typing import Final
+from dataclasses import asdict, astuple, dataclass, replace
+from typing import Any, Final
 
 from deployments.ensemble.document import allocation_document
-from deployments.ensemble.members.container import KEEP
+from deployments.ensemble.members.container import EXPOSE, FILES, KEEP, MODIFIED, UNNAMED
 from deployments.ensemble.model import (
     HOST_NETWORK,
     START_FIRST,
@@ -22,10 +22,13 @@ from deployments.ensemble.model import (
     UpdateSpec,
 )
 from deployments.ensemble.parts import part_of
+from deployments.ensemble.secrets import LOGIN, VARIABLES
 
 REDEPLOY: Final = "redeploy"
 # The members of an allocation that a new version changes without replacing its instance.
 IN_PLACE: Final = frozenset({"depends_on", "ready_when", "copy_of", "update", "rollback"})
+# The lists of an execution whose order means nothing.
+UNORDERED: Final = ("cap_add", "cap_drop", "network_aliases", "tmpfs", EXPOSE, UNNAMED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +104,25 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
     }
 
 
+def content_of(spec: AllocationSpec) -> dict[str, Any]:
+    """Return the members that an instance cannot change, in one form for all ways to write them.
+
+    Times of files, earlier names of volumes and the login for the registry do not change what runs.
+    """
+    params = {key: value for key, value in spec.execution.params.items() if key != LOGIN}
+    params |= {key: sorted(params[key], key=str) for key in UNORDERED if key in params}
+    for key in params.keys() & {"environment", VARIABLES}:
+        # Of two variables with one name the later one counts, and the sort keeps their order.
+        params[key] = sorted(params[key], key=lambda item: str(item).partition("=")[0])
+    if files := params.get(FILES):
+        undated = ({key: value for key, value in file.items() if key != MODIFIED} for file in files)
+        params[FILES] = sorted(undated, key=lambda file: str(file["path"]))
+    volumes = sorted(spec.volumes, key=lambda volume: volume.mount_destination)
+    plain = replace(spec, revision="", volumes=tuple(replace(volume, formerly=()) for volume in volumes))
+    document = allocation_document(plain.with_params(params))
+    return {key: value for key, value in document.items() if key not in IN_PLACE}
+
+
 def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
     """Return a hash of all that an instance cannot change while it runs.
 
@@ -111,11 +133,12 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.name,
         node.peer,
         node.location and asdict(node.location),
-        {key: value for key, value in allocation_document(spec).items() if key not in IN_PLACE},
         spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
+        content_of(spec),
+        spec.revision,
         # A container cannot follow the one whose network it shares.
         _hash(ensemble, node, spec.network_of) if spec.network_of else "",
-        [asdict(port) for port in node.ports_by_allocation.get(name, ())],
+        sorted(astuple(port) for port in node.ports_by_allocation.get(name, ())),
         [ensemble.scripts[script].hex() for script in spec.provision],
     )
     return hashlib.sha256(json.dumps(content, sort_keys=True).encode()).hexdigest()

@@ -130,7 +130,7 @@ def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
     A build gets one: for the first registry of its base images that has any.
     """
     images = {
-        name: [login_name(registry) for registry in _registries(owner, spec.execution.params)]
+        name: [login_name(registry) for registry in registries_of(owner, spec.execution.params)]
         for name, spec in ensemble.allocations.items()
         if spec.executor == "docker" and not spec.execution.params.get(LOGIN)
     }
@@ -147,7 +147,7 @@ def with_logins(owner: Identity, ensemble: Ensemble) -> Ensemble:
     return replace(ensemble, allocations=allocations)
 
 
-def _registries(owner: Identity, params: Mapping[str, Any]) -> list[str]:
+def registries_of(owner: Identity, params: Mapping[str, Any]) -> list[str]:
     """Return the registries from which an execution gets images."""
     build = params.get(BUILD)
     if not build:
@@ -229,7 +229,7 @@ def secrets_given(allocation: Allocation, values: Values) -> Covers:
     with transaction.atomic():
         row = AllocationSecrets.objects.select_for_update().filter(pk=allocation.pk).first()
         # The log of earlier attempts may contain earlier values, so these stay under names of their own.
-        before = _opened(row.sealed) if row is not None else {}
+        before = values_in(row.sealed) if row is not None else {}
         seeds = {one.seed for one in values.values()}
         earlier = {
             name if EARLIER in name else f"{name}{EARLIER}{one.seed.hex()}": one
@@ -245,7 +245,7 @@ def secrets_given(allocation: Allocation, values: Values) -> Covers:
 def values_before(allocation: Allocation, names: Collection[str]) -> Values | None:
     """Return the secrets that the allocation had in its last attempt; None if one of these names was not there."""
     row = AllocationSecrets.objects.filter(pk=allocation.pk).first()
-    known = _opened(row.sealed) if row is not None else {}
+    known = values_in(row.sealed) if row is not None else {}
     return {name: known[name] for name in names} if known.keys() >= set(names) else None
 
 
@@ -259,10 +259,10 @@ def covers_of(allocation: Allocation) -> Covers:
 def covers_on(allocations: Collection[str]) -> dict[str, Covers]:
     """Return what to hide for those allocations that have had secrets."""
     rows = AllocationSecrets.objects.filter(pk__in=allocations).values_list("pk", "sealed")
-    return {key: _covers(_opened(sealed).values()) for key, sealed in rows}
+    return {key: _covers(values_in(sealed).values()) for key, sealed in rows}
 
 
-def _opened(sealed: bytes | memoryview) -> dict[str, Value]:
+def values_in(sealed: bytes | memoryview) -> dict[str, Value]:
     """Return the values of a row; none if it was written for the node where the allocation was before."""
     try:
         return opened_values(bytes(sealed))

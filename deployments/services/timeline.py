@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import TEXT_MAX, EventKind
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
@@ -31,6 +31,16 @@ def record(
     DeploymentEvent.objects.create(
         deployment=deployment, allocation=allocation, kind=kind, text=text, actor=actor, data=data
     )
+
+
+def node_notice(instance: Allocation, text: str) -> None:
+    """Add a line of an instance's node to the timeline, once. An orchestrator on another site gets it by the report."""
+    rows = Allocation.objects.filter(pk=instance.pk)
+    known = rows.values_list("notices", flat=True).get()
+    if text not in known.splitlines():
+        lines = f"{known}{text}\n"
+        rows.update(notices=lines if len(lines) <= TEXT_MAX else lines[-TEXT_MAX:].partition("\n")[2])
+        record(instance.deployment, EventKind.NOTICE, f"{instance}: {text}", allocation=instance)
 
 
 def notices_of(deployment_id: str) -> QuerySet[DeploymentEvent, Any]:

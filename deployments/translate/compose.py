@@ -41,6 +41,7 @@ ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
 # These say how others find a network, or what the ensemble's has anyway.
 NETWORK_SILENT = frozenset({"attachable", "enable_ipv4", "labels", "name"})
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
+HEAD = "# Translated from a compose file"
 _PROJECT = re.compile(r"[^a-z0-9_-]+")
 
 
@@ -186,7 +187,7 @@ def _ordered(problems: list[Problem]) -> tuple[Problem, ...]:
 
 def _head(notes: Notes) -> list[str]:
     return [
-        f"# Translated from a compose file by {DMS} translate.",
+        f"{HEAD} by {DMS} translate.",
         "#",
         *header("Not carried over, or not as it was written:", _ordered(notes.not_carried)),
         *header("Assumed, because the file does not say it:", notes.assumed),

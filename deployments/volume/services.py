@@ -19,7 +19,7 @@ from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, VolumeSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import ensemble_in, versions_in_use
 
 # The number of earlier allocations of the same name that are compared.
 LOOKED_AT = 50
@@ -113,7 +113,7 @@ def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None
     wanted = _written(ensemble)
     if not wanted:
         return
-    for key, version in unfinished_called(owner, name).values_list("pk", "version_id"):
+    for key, version in versions_in_use(unfinished_called(owner, name)).values_list("deployment", "pk"):
         before = ensemble_in(version)
         for service, volume in sorted(wanted & _written(before)):
             places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}

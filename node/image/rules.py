@@ -21,13 +21,17 @@ class Layer:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """An image on an engine. `busy`: something uses it. `brought`: the site has pulled it, and may delete it."""
+    """An image on an engine. `busy`: something uses it. `brought`: the site has pulled it, and may delete it.
+
+    `kept`: something may use it again, so it does not expire and is among the last to give up its room.
+    """
 
     key: str
     layers: tuple[Layer, ...]
     used_at: datetime
     brought: bool = True
     busy: bool = False
+    kept: bool = False
 
 
 def full_name(reference: str) -> str:
@@ -70,9 +74,9 @@ def expendable(images: Sequence[Stored], *, now: datetime, kept_s: float, lackin
     before = sum(counted(left).values())
     chosen = []
     unused = [image for image in images if image.brought and not image.busy]
-    for image in sorted(unused, key=lambda one: one.used_at):
+    for image in sorted(unused, key=lambda one: (one.kept, one.used_at)):
         freed = before - sum(counted(left).values())
-        if image.used_at >= old and freed >= lacking:
+        if (image.kept or image.used_at >= old) and freed >= lacking:
             break
         left.remove(image)
         chosen.append(image.key)

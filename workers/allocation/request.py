@@ -15,6 +15,7 @@ from deployments.allocation.services.lifecycle import (
 )
 from deployments.ensemble.document import volume_document
 from deployments.ensemble.model import AllocationSpec
+from deployments.image.kept import image_ran, image_to_run
 from deployments.models import Allocation
 from deployments.rules.confinement import violations
 from deployments.version.selectors import ensemble_in
@@ -85,6 +86,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         allowances=allowances,
         make=make_folders,
     )
+    image = image_to_run(allocation)
     return ExecutionRequest(
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
@@ -105,6 +107,8 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         mounts=mounted,
         # With the files that have filled its disk, it would end again at once.
         resumes=allocation.reason != Cause.DISK_LIMIT,
+        image=image,
+        ran=partial(image_ran, allocation, image),
         dns_name=allocation.dns_name,
         scripts=tuple((name, scripts[name]) for name in spec.provision),
         work_dir=work_dir(allocation),

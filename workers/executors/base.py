@@ -15,6 +15,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
+from deployments.image.rules import Ran
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
@@ -142,6 +143,11 @@ class ExecutionRequest:
     copies: tuple[tuple[str, Archive], ...] = ()
     # The folder from which its image is built.
     context: Context | None = None
+    # The image that it has to run, whatever its name means now. `ran` hears which one it has got.
+    image: Ran = Ran()
+    ran: Callable[[Ran], None] = lambda image: None
+    # The id under which the engine finds that image, if the name does not lead to it.
+    image_id: str = ""
     dns_name: str = ""
     hosts: Mapping[str, str] = field(default_factory=dict)
     scripts: tuple[tuple[str, bytes], ...] = ()

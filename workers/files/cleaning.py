@@ -7,8 +7,10 @@ import time
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.files.services import files_in_use
+from deployments.files.services import files_in_use, files_kept
+from node.selectors import local_node
 from workers.files.store import Store, stores
+from workers.image.cleaning import bytes_lacking
 
 _due = 0.0
 
@@ -19,7 +21,14 @@ def clean_if_due() -> None:
     if time.monotonic() < _due:
         return
     _due = time.monotonic() + NUMBERS.files_clean_s
-    found = stores(settings.DMS_HOME.root)
-    used = files_in_use() if found else set()
-    for folder in found:
-        Store(folder).clean(used, NUMBERS.files_kept_s)
+    if found := [Store(folder) for folder in stores(settings.DMS_HOME.root)]:
+        used, kept = files_in_use(), files_kept()
+        for store in found:
+            store.clean(used | kept, NUMBERS.files_kept_s)
+            if kept - used and _is_short(store):
+                store.clean(used, NUMBERS.files_kept_s)
+
+
+def _is_short(store: Store) -> bool:
+    """Say whether the files of earlier versions have to give way: half of the owner's limit is used, or the disk."""
+    return store.size > NUMBERS.files_of_owner_max_bytes // 2 or bytes_lacking(local_node()) > 0

@@ -3,36 +3,18 @@
 from __future__ import annotations
 
 import os
-import posixpath
 import tarfile
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
-from deployments.formats.entries import FOLDER, LINK, Entry, text_of
+from deployments.files.services import ignored_by_build
+from deployments.formats.entries import LINK, Entry, text_of
 from deployments.formats.ignore import Ignored
 from workers.executors.base import Inside
 from workers.files.store import Store
 from workers.files.trees import archive
-
-LINKS_MAX = 8
-
-
-def ignored_by_build(store: Store, digest: str, dockerfile: str) -> Ignored:
-    """Return what the ignore files of a bundle leave out of an image. Raise Refusal if they are invalid."""
-
-    def read(path: str) -> bytes | None:
-        for _ in range(LINKS_MAX):
-            entry = next((one for one in store.entries(digest) if text_of(one.path) == path), None)
-            if entry is None or entry.type == FOLDER:
-                break
-            if entry.type != LINK:
-                return next(store.content(entry), b"")  # a chunk is larger than an ignore file may be
-            path = posixpath.normpath(posixpath.join(posixpath.dirname(path), text_of(entry.to)))
-        return None
-
-    return Ignored.for_build(read, dockerfile)
 
 
 class Folder:

@@ -18,7 +18,7 @@ from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.build import DOCKERFILE
+from deployments.ensemble.members.build import dockerfile_of
 from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
 from deployments.formats.bundle import batches, sized_chunks
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
@@ -55,7 +55,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
         digest = str(build[CONTEXT])
         # Only an image that does not exist yet needs its folder.
         fetch = partial(_obtained, request, store, digest, source, partial(store.verify, digest))
-        dockerfile = "" if build.get("dockerfile_inline") else str(build.get("dockerfile") or DOCKERFILE)
+        dockerfile = dockerfile_of(build)
         folder = Folder(
             store, digest, fetch, again=source is not None and digest not in copied, dockerfile=dockerfile
         )

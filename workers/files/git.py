@@ -19,6 +19,7 @@ import httpcore
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.files.services import ignored_by_build
 from deployments.formats.bundle import Bundle, pieces
 from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
@@ -32,7 +33,6 @@ from deployments.formats.entries import (
 )
 from deployments.formats.repository import Repository
 from node.machine.rules.quantities import show_bytes
-from workers.files.context import ignored_by_build
 from workers.files.store import Store
 from workers.files.web import header, opened
 

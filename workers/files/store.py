@@ -73,15 +73,16 @@ class Store:
         """The folder of downloaded files."""
         return self.root / "web"
 
+    @property
+    def size(self) -> int:
+        """The bytes that count for the owner's limit."""
+        return _size_in(self.root) + self._size_of_others()
+
     def _size_of_others(self) -> int:
         """Return the size of the stores of the owning site's other people: the limit counts for all of them."""
         owner = self._of_owner.parent
         stores = {self._of_owner, *owner.parent.glob(f"{owner.name}-*/{self.root.name}")} - {self.root}
-        total = 0
-        for store in stores:
-            with suppress(FileNotFoundError):
-                total += int((store / "size").read_bytes() or 0)
-        return total
+        return sum(map(_size_in, stores))
 
     @classmethod
     def having(cls, home: Path, owner_did: str, digest: str, node_did: str) -> Store:
@@ -361,6 +362,13 @@ def _write(file: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(file, view) :]
+
+
+def _size_in(root: Path) -> int:
+    try:
+        return int((root / "size").read_bytes() or 0)
+    except FileNotFoundError:
+        return 0
 
 
 def _named(digest: str) -> str:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import functools
 import logging
+import threading
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -15,6 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import AllocationType
+from deployments.image.kept import images_kept_on, images_running
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
@@ -46,6 +49,7 @@ Result = TypeVar("Result")
 FULL = "no space left on device"
 # How many bytes to free before each further try to pull an image. Nobody knows its size beforehand.
 LACKING = (1, 256 << 20, 1 << 30, 4 << 30, 1 << 62)
+RECORDING = threading.Lock()
 PULL = "workers.tasks.images.pull"
 
 
@@ -77,7 +81,7 @@ def turn(node: Node, lacking: int = 0) -> int:
         stored,
         now=timezone.now(),
         kept_s=NUMBERS.image_kept_s,
-        lacking=max(lacking, _lacking(node)),
+        lacking=max(lacking, bytes_lacking(node)),
     )
     freed = 0
     by_id = {one.image_id: one for one in seen}
@@ -109,15 +113,22 @@ def _names(seen: Iterable[Seen]) -> dict[str, tuple[str, ...]]:
 
 def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
     """Store the images that are on the engine now, and return them, also with what uses them."""
-    seen = stock.look()
-    images = _stored(node, seen)
+    with RECORDING:  # an older list must not replace a newer one
+        seen = stock.look()
+        images = _stored(node, seen)
+        _store(node, seen, images)
+    images_running(node, {key: (one.image_id, one.digests) for one in seen for key in one.executions})
+    return seen, images
+
+
+def _store(node: Node, seen: Sequence[Seen], images: Sequence[Stored]) -> None:
     counts, busy = counted(images), {one.key for one in images if one.busy}
     images_found(
         node,
         [
             Found(
                 image_id=one.image_id,
-                names=one.names,
+                names=one.names or one.digests,
                 size_bytes=one.size_bytes,
                 counted_bytes=counts.get(one.image_id, 0),
                 busy=one.image_id in busy,
@@ -130,16 +141,17 @@ def _record(node: Node, stock: Stock) -> tuple[list[Seen], list[Stored]]:
             for one in seen
         ],
     )
-    return seen, images
 
 
 def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
     """Return the images with what uses them now: containers, and allocations that have not ended.
 
     An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
+    Those of the last versions do not expire either, and go just before it.
     """
     names = _names(seen)
     asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
+    kept = awaited | asked_for(images_kept_on(node), names)
     return [
         Stored(
             key=one.image_id,
@@ -147,6 +159,7 @@ def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
             used_at=timezone.now() if one.image_id in awaited else _used_at(one),
             brought=one.brought is not None,
             busy=one.busy or one.image_id in asked,
+            kept=one.image_id in kept,
         )
         for one in seen
     ]
@@ -156,7 +169,7 @@ def _used_at(one: Seen) -> datetime:
     return one.brought.used_at if one.brought else one.created_at
 
 
-def _lacking(node: Node) -> int:
+def bytes_lacking(node: Node) -> int:
     """Return how many bytes are missing: in the ledger, where images may hold what was promised to workloads, or on
     the disk, where the site needs some room itself."""
     view = ledger(node)
@@ -226,8 +239,17 @@ def pull(node: Node, stock: Stock, row: Image) -> None:
 def with_room(node: Node, work: Callable[[], Result]) -> Result:
     """Do work that may pull an image. While the disk is too full for it, delete unused images and try again.
 
-    If nothing is left to delete, the ExecutorError says what holds the disk.
+    If nothing is left to delete, the ExecutorError says what holds the disk. New images are listed and count at once.
     """
+    try:
+        return _with_room(node, work)
+    finally:
+        if (stock := stock_of(node)) is not None and stock.has_news:
+            with suppress(ExecutorError):  # the next turn finds them
+                _record(node, stock)
+
+
+def _with_room(node: Node, work: Callable[[], Result]) -> Result:
     for lacking in LACKING:
         try:
             return work()

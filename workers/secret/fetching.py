@@ -23,6 +23,7 @@ from deployments.ensemble.secrets import filled, secrets_of
 from deployments.models import Allocation, Job
 from deployments.remote.services.routing import naming
 from deployments.rules.paths import ensemble_path
+from deployments.secret.given import values_to_start
 from deployments.secret.rules.masking import NOTHING
 from deployments.secret.services import (
     Values,
@@ -30,7 +31,6 @@ from deployments.secret.services import (
     sealed_values,
     secrets_given,
     values_before,
-    values_of,
 )
 from node.models import Peer
 from node.peers.services.sending import ask, of_peer
@@ -69,7 +69,7 @@ def with_secrets(request: ExecutionRequest, allocation: Allocation) -> Execution
 
 def _obtained(allocation: Allocation, names: set[str]) -> Values:
     try:
-        return values_for(allocation, names)
+        return values_for(allocation)
     except Refusal as refusal:
         if refusal.status < 500 and refusal.status != 429:
             raise
@@ -79,13 +79,13 @@ def _obtained(allocation: Allocation, names: set[str]) -> Values:
         return before
 
 
-def values_for(allocation: Allocation, names: set[str]) -> Values:
+def values_for(allocation: Allocation) -> Values:
     """Return the secrets of an allocation. Raise Refusal, with a status of 500 or more if another try may help."""
     if on_worker_node():
         return _from_host(allocation)
     if allocation.deployment.site:
         return _from_orchestrator(allocation)
-    return values_of(allocation.owner, names)
+    return values_to_start(allocation)
 
 
 def _from_orchestrator(allocation: Allocation) -> Values:
@@ -143,7 +143,7 @@ def give(pipe: str, allocation_id: str) -> None:
     )
     out, wanted = Pipe(f"{pipe}:out"), Heartbeat(f"{pipe}:wanted")
     try:
-        values = values_for(allocation, secrets_of(allocation.workload))
+        values = values_for(allocation)
         out.put("d", sealed_values(values, key_of(allocation.node.identity.did)), wanted=wanted.there)
     except Refusal as refusal:
         said = {name: getattr(refusal, name) for name in ("code", "detail", "status", "hint")}

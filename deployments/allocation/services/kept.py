@@ -11,7 +11,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
 from deployments.ensemble.members.container import KEEP, KEEPING_SINCE
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Peer
@@ -31,6 +31,13 @@ def containers_kept() -> QuerySet[Allocation]:
 def resumable() -> QuerySet[Allocation]:
     """Return the allocations, also those on other sites, that may start again in their containers."""
     return Allocation.objects.filter(ASKED, _may_start_again(), deployment__delete_wanted=False)
+
+
+def startable_deployments() -> QuerySet[Deployment]:
+    """Return the deployments that need their files and images: unfinished ones, and those with kept containers."""
+    return Deployment.objects.filter(
+        Q(status__in=states.UNFINISHED) | Q(pk__in=resumable().values("deployment"))
+    )
 
 
 def held() -> QuerySet[Allocation]:

@@ -75,6 +75,7 @@ MEMBERS: fragments.Schema = {
     "copy_of": fragments.text("the service of which it is one copy; replicas sets it", LABEL.pattern),
     "update": UPDATE,
     "rollback": ROLLBACK,
+    "revision": fragments.text("set by the site, whenever a version changes what it runs"),
 }
 SCHEMA = fragments.members(MEMBERS, "one workload", "type", "executor", "resources", "execution")
 ALLOCATION = Shape("an allocation", MEMBERS.keys(), {"dnsname": "dns_name", "health_check": "healthcheck"})
@@ -145,6 +146,7 @@ def read_allocation(
         copy_of=_copy_of(top),
         update=read_update(top, "update"),
         rollback=read_update(top, "rollback"),
+        revision=top.text("revision"),
     )
     # The network of another allocation exists only once that runs.
     if spec.network_of and spec.network_of not in spec.depends_on:

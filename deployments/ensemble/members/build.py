@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping as MapOf
 from typing import Any, Final
 
 from deployments.ensemble import fragments
@@ -97,6 +98,11 @@ def read_build(execution: Fields) -> dict[str, Any]:
         if build.boolean(key):
             found[key] = True
     return {BUILD: found}
+
+
+def dockerfile_of(build: MapOf[str, Any]) -> str:
+    """Return the path of a build's Dockerfile in its folder; empty for an inline one."""
+    return "" if build.get("dockerfile_inline") else str(build.get("dockerfile") or DOCKERFILE)
 
 
 def _pairs(build: Fields, key: str) -> dict[str, str]:

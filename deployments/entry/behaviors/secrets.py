@@ -14,6 +14,7 @@ from deployments.engine.wishes import allocation_restart_ask
 from deployments.ensemble.secrets import secrets_of
 from deployments.models import Allocation, Deployment, Part, Secret
 from deployments.rules import states
+from deployments.secret.given import values_renew, values_to_start
 from deployments.secret.messages import (
     AllocationSecretsRequest,
     AllocationSecretsResponse,
@@ -34,7 +35,6 @@ from deployments.secret.services import (
     secret_set,
     secrets_given,
     secrets_missing,
-    values_of,
 )
 from deployments.selectors import lacks_on, visible_to
 from deployments.sharing.teams import own_team
@@ -85,6 +85,7 @@ def _restart(call: Call, secret: Secret, users: list[Deployment]) -> tuple[list[
                 left.append(f"{what}: {why}" if seen else f"a deployment of {deployment.owner}: ask them")
                 continue
             try:
+                values_renew(row)
                 allocation_restart_ask(row, actor=call.invoker.did, name=call.invoker.name)
                 done.append(what)
             except Refusal as refusal:
@@ -181,7 +182,7 @@ def ensemble_secrets(call: Call, request: AllocationSecretsRequest) -> Allocatio
     instance = next((row for row in rows if request.alloc_name in (str(row), f"{row}~{row.round}")), None)
     if instance is None or not part.exists() or instance.deployment.stopping:
         raise not_found("allocation", request.alloc_name[:100])
-    values = values_of(instance.deployment.owner, secrets_of(instance.workload))
+    values = values_to_start(instance)
     secrets_given(instance, values)
     sealed = sealed_values(values, key_of(call.invoker.did))
     return AllocationSecretsResponse(sealed=base64.b64encode(sealed).decode())

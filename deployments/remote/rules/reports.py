@@ -7,6 +7,7 @@ from dataclasses import dataclass, fields
 from datetime import UTC, datetime
 from typing import Final
 
+from deployments.rules.events import TEXT_MAX
 from deployments.rules.states import ALLOCATION_TERMINAL, AllocationStatus
 
 LONGEST: Final = {
@@ -17,7 +18,6 @@ LONGEST: Final = {
     "exposed": 200,
     "health": 9,
 }
-TEXT_MAX: Final = 4_000
 COUNT_MAX: Final = 2**31 - 1
 # Attempts are counted on, also by other sites, so they stay far below what a column holds.
 ATTEMPTS_MAX: Final = 2**30 - 1
@@ -37,6 +37,8 @@ class Observed:
     priv_addr: str = ""
     exposed: str = ""
     notes: str = ""
+    notices: str = ""
+    image: str = ""
     attempt: int = 0
     health_failures: int = 0
     early_ends: int = 0
@@ -95,6 +97,8 @@ class InstanceReport:
             priv_addr=text("priv_addr"),
             exposed=text("exposed"),
             notes=text("notes"),
+            notices=text("notices"),
+            image=text("image"),
             attempt=min(_count(body.get("attempt")), ATTEMPTS_MAX),
             health_failures=_count(body.get("health_failures")),
             early_ends=_count(body.get("early_ends")),

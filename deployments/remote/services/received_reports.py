@@ -38,6 +38,7 @@ from node.wake import NETWORK, wake
 Status = Allocation.Status
 # The task that copies the log of an allocation that has ended on another site; a sweep finds those that it missed.
 KEEP_LOG = "workers.tasks.streams.keep_log"
+NOTICES_MAX = 100
 
 
 def unreconciled(deployment: Deployment) -> None:
@@ -164,6 +165,9 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
     if all(getattr(row, name) == value for name, value in values.items()):
         return False
     before = row.status, row.attempt
+    known = row.notices.splitlines()
+    for line in (line for line in observed.notices.splitlines()[-NOTICES_MAX:] if line not in known):
+        record(deployment, EventKind.NOTICE, f"{row}: {line}", allocation=row)
     Allocation.objects.filter(pk=row.pk).update(
         **values, **({"desired_attempt": 0} if observed.ended else {})
     )

@@ -20,6 +20,7 @@ from dmsweb.cli.files.luggage import Luggage
 @click.option("--name", default="", help="Name of the deployment; default: as with deploy.")
 @click.option("--note", default="", help="A remark for the history.")
 @click.option("--canary", type=click.IntRange(min=0), default=0, help="Pause after so many copies.")
+@click.option("--pull", is_flag=True, help="Also replace the services whose tag has moved in its registry.")
 @click.option("--wait", is_flag=True, help="Wait until the version is up.")
 @click.option(
     "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
@@ -33,6 +34,7 @@ def apply(
     name: str,
     note: str,
     canary: int,
+    pull: bool,
     wait: bool,
     timeout: float,
     yes: bool,
@@ -44,10 +46,14 @@ def apply(
     name = name_of(parse(text).required(), name)
     if not session.get("/deployments/", name=name, limit=1)["total"]:
         submit(
-            session, {"Ensemble": text, "Name": name}, warnings, yes=yes, timeout=timeout if wait else None
+            session,
+            {"Ensemble": text, "Name": name, "Pull": pull},
+            warnings,
+            yes=yes,
+            timeout=timeout if wait else None,
         )
         return
-    payload = {"EnsembleID": name, "Ensemble": text, "Note": note, "Canary": canary}
+    payload = {"EnsembleID": name, "Ensemble": text, "Note": note, "Canary": canary, "Pull": pull}
     answer = call_agreed(session, "/dms/node/deployment/update", payload, yes=yes)
     session.output.log(f"version {answer['Version']}" if answer["Changed"] else "nothing has changed")
     if wait:

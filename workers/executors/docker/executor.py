@@ -124,6 +124,7 @@ class DockerExecutor(Defaults):
         with self._preparations.preparing(request):
             with BuildLog(self._built / self._container(request.execution_id), starts=False) as log:
                 request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
+            request.ran(request.image)
             try_out(self._engine, request, self.driver, partial(self._images.obtain, request))
 
     def start(self, request: ExecutionRequest) -> Execution:
@@ -134,6 +135,10 @@ class DockerExecutor(Defaults):
             if paths := volumes.declared(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
             self._launch(request, image)
+        if (
+            self._resumptions.of(self._container(request.execution_id)) is None
+        ):  # else it has the image that it had
+            request.ran(request.image)
         self._preparations.started(request)
         return self.inspect(request.execution_id)
 

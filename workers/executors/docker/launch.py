@@ -294,7 +294,7 @@ class Launch:
 
     def _image(self) -> dict[str, Any]:
         """Return the configuration of the image."""
-        image = str(self._request.params.get("image") or "")
+        image = self._request.image_id or str(self._request.params.get("image") or "")
         found = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
         return found.get("Config") or {}
 

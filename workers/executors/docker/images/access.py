@@ -18,7 +18,7 @@ from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks
 from workers.executors.docker.images.logins import NOBODY, operators
-from workers.executors.docker.images.records import names_of, repositories_of
+from workers.executors.docker.images.records import NEWS, names_of, repositories_of
 
 EVERYBODY: Final = "*"
 # The label of every step of a build.
@@ -40,6 +40,7 @@ class Private:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        self.news = folder / NEWS
 
     def known(self, image_id: str) -> bool:
         """Say whether there is a record of the image."""

@@ -17,9 +17,10 @@ from contextlib import suppress
 from docker import APIClient
 from docker.errors import APIError, DockerException, ImageNotFound
 
+from deployments.image.rules import OWN
 from workers.executors.docker.images.base_files import Layer, busybox_layer, machine_layer
 
-REPOSITORY = "dms.local/"
+REPOSITORY = OWN
 REFERENCE = "dms.local/base:1"
 # The same with Python in any case, for the site's own work on files. No ensemble can name it.
 WITH_PYTHON = "dms.local/files:1"

@@ -15,20 +15,19 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from docker.errors import NotFound
-
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.secrets import LOGIN
-from deployments.image.rules import ALWAYS, image_of
+from deployments.image.rules import ALWAYS, Ran, image_of, sources_of
 from deployments.secret.rules.registries import registry_of
 from workers.executors.base import BUILDING, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.build_log import BuildLog
+from workers.executors.docker.images.checks import look
 from workers.executors.docker.images.steps import Steps
 from workers.executors.docker.images.workbench import Workbench, forget_unused
 from workers.executors.docker.network import Networks
@@ -58,11 +57,12 @@ class Builder:
         owner = {"owner": request.owner_did, "deployment": request.deployment_id}
         name = image_of(request.params, node=request.node_did, **owner)
         with self._alone(name, request):
-            image = self._look(name) or self._build(request, name, log)
+            image = look(self._engine, name) or self._build(request, name, log)
         # The name is the owner's alone, so it stands in for a record that was lost.
         self._private.note(str(image["Id"]), request.owner_did)
-        records.used(self._private.folder(str(image["Id"])))
-        return replace(request, params={**request.params, "image": name}), image
+        folder = self._private.folder(str(image["Id"]))
+        records.used(folder)
+        return replace(request, params={**request.params, "image": name}, image=records.built(folder)), image
 
     @contextmanager
     def _alone(self, name: str, request: ExecutionRequest) -> Iterator[None]:
@@ -78,14 +78,6 @@ class Builder:
         finally:
             lock.release()
 
-    def _look(self, name: str) -> Mapping[str, Any] | None:
-        with self._engine.errors(f"looking for {name}"):
-            try:
-                found: Mapping[str, Any] = self._engine.client().inspect_image(name)  # type: ignore[no-untyped-call]
-            except NotFound:
-                return None
-        return found
-
     def _build(self, request: ExecutionRequest, name: str, log: BuildLog) -> Mapping[str, Any]:
         context, build = request.context, request.params[BUILD]
         if context is None:
@@ -94,8 +86,13 @@ class Builder:
         log.write(f"building {request.params['image']}\n")
         request.progress(BUILDING)
 
+        bases: set[str] = set()
+
         def resolve(image: str, platform: str) -> str:
-            return str(self._obtain(_base(request, image, platform))["Id"])
+            found = self._obtain(_base(request, image, platform))
+            if "@" not in image:  # only a tag can move
+                bases.update(sources_of(image, found.get("RepoDigests") or ()))
+            return str(found["Id"])
 
         path = str(build.get("dockerfile") or DOCKERFILE)
         began = time.time()
@@ -118,9 +115,12 @@ class Builder:
             raise
         finally:
             self._note(request, bench.made, (began, time.time()))
-        found = self._look(name)
+        found = look(self._engine, name)
         if found is None:
             raise ExecutorError(Cause.IMAGE_MISSING, "the image vanished after its build", transient=True)
+        records.note_built(
+            self._private.folder(str(found["Id"])), Ran(str(found["Id"]), tuple(sorted(bases)))
+        )
         context.drop()
         forget_unused(self._home)
         return found
@@ -131,7 +131,7 @@ class Builder:
         Further stages, and what a failed build leaves behind, are images without a name.
         """
         for key in made:
-            if (found := self._look(key)) is not None:
+            if (found := look(self._engine, key)) is not None:
                 self._private.note(str(found["Id"]), request.owner_did)
                 records.note(self._private.folder(str(found["Id"])), found, None, request, times)
 

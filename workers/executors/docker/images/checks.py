@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.surroundings import PLATFORM, architecture_of
-from deployments.image.rules import ALWAYS, BUILT
+from deployments.image.rules import ALWAYS, BUILT, ID, NEVER
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks, records
@@ -23,10 +22,6 @@ from workers.executors.docker.images.logins import NOBODY, Login, operators, own
 from workers.executors.docker.images.platforms import EMULATORS, misfit, platform_of
 from workers.executors.docker.images.pull import pull
 from workers.executors.docker.images.rules import failure
-
-NEVER = "never"
-# A shorter beginning of an id may be a name, too.
-ID: Final = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{12,64}")
 
 
 def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[str, Any]:
@@ -40,7 +35,7 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[s
       their own.
     """
     image, policy = str(request.params.get("image") or ""), str(request.params.get("pull_policy") or "")
-    found, platform = _look(engine, image), str(request.params.get(PLATFORM) or "")
+    found, platform = look(engine, image), str(request.params.get(PLATFORM) or "")
     denied = denial(engine, found, request, private) if found else None
     if (
         found
@@ -112,7 +107,7 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict
         )
         ended = time.time()
         request.progress("image 100 %")
-        found = _look(engine, image)
+        found = look(engine, image)
         if found is None:
             detail = "the image vanished after it was obtained"
             raise ExecutorError(Cause.IMAGE_MISSING, detail, transient=True)
@@ -150,7 +145,7 @@ def _login(request: ExecutionRequest) -> Login:
     return own(request.params) or (NOBODY if request.for_other_site else operators(repository))
 
 
-def _look(engine: Engine, image: str) -> dict[str, Any] | None:
+def look(engine: Engine, image: str) -> dict[str, Any] | None:
     """Return the engine's document of an image, or None when the engine does not have it."""
     with engine.errors(f"looking for {image}"):
         try:
@@ -158,6 +153,13 @@ def _look(engine: Engine, image: str) -> dict[str, Any] | None:
         except NotFound:
             return None
     return found
+
+
+def digest_now(engine: Engine, params: Mapping[str, Any]) -> str:
+    """Return the digest that its registry has for the image of an execution of this site. Nothing is pulled."""
+    image = str(params["image"])
+    login = own(params) or operators(parse_repository_tag(image)[0])
+    return _demand_manifest(engine, image, login, lambda: False, NUMBERS.docker_public_s)
 
 
 def _public(engine: Engine, image: str, cancelled: Callable[[], bool]) -> bool:
@@ -170,8 +172,8 @@ def _public(engine: Engine, image: str, cancelled: Callable[[], bool]) -> bool:
 
 def _demand_manifest(
     engine: Engine, image: str, login: Login, cancelled: Callable[[], bool], within_s: float
-) -> None:
-    """Raise ExecutorError unless the registry returns the manifest of the image to the login in time."""
+) -> str:
+    """Return the digest of the image's manifest; ExecutorError unless the registry gives that to the login in time."""
     until = time.monotonic() + within_s
     with engine.errors(f"asking for the manifest of {image}"):
         for answer in asked(
@@ -183,7 +185,7 @@ def _demand_manifest(
         ):
             if "error" in answer:
                 raise failure(image, answer["error"], login.fault, status=answer.get("status", 0))
-            return
+            return str((answer.get("Descriptor") or {}).get("digest") or "")
     if cancelled():
         raise ExecutorError(Cause.STOPPED, f"cancelled while pulling {image}")
     detail = f"the registry of {image} did not answer within {within_s:g} s"

@@ -17,10 +17,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.image.rules import Ran
 from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine
 
 RECORD: Final = "brought"
+BASES: Final = "bases"
+# This file lies beside the folders of the records from the arrival of an image until the next look at the engine.
+NEWS: Final = "news"
 # The number of pulls of an image whose times are kept, to tell them from pulls by hand.
 PULLS_KEPT: Final = 20
 # Engines name these as the repository of an image that has none.
@@ -87,10 +91,28 @@ def note(
         "names": sorted({*first.names, *new}),
         "pulls": [*first.pulls, pull][-PULLS_KEPT:],
     }
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    beside = folder / f".{RECORD}-{threading.get_ident()}"
-    beside.write_text(json.dumps(record))
-    beside.replace(folder / RECORD)
+    _write(folder / RECORD, json.dumps(record))
+    (folder.parent / NEWS).touch(mode=0o600)
+
+
+def note_built(folder: Path, image: Ran) -> None:
+    """Record on which images a build rests."""
+    _write(folder / BASES, str(image))
+
+
+def built(folder: Path) -> Ran:
+    """Return a built image with those on which it rests; nothing if an earlier release has built it."""
+    try:
+        return Ran.parse((folder / BASES).read_text())
+    except FileNotFoundError:
+        return Ran()
+
+
+def _write(place: Path, text: str) -> None:
+    place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    beside = place.with_name(f".{place.name}-{threading.get_ident()}")
+    beside.write_text(text)
+    beside.replace(place)
 
 
 def used(folder: Path) -> None:

@@ -30,7 +30,10 @@ SETTLED_S = 60.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Seen:
-    """An image on the engine. `containers` are those that use it and that this node did not start."""
+    """An image on the engine. `containers` are those that use it and that this node did not start.
+
+    `executions` are those of this node that run it.
+    """
 
     image_id: str
     names: tuple[str, ...]
@@ -39,6 +42,7 @@ class Seen:
     layers: tuple[Layer, ...]
     created_at: datetime
     containers: tuple[str, ...] = ()
+    executions: tuple[str, ...] = ()
     busy: bool = False
     brought: Brought | None = None
 
@@ -53,10 +57,16 @@ class Stock:
         self._layers: dict[str, tuple[Layer, ...]] = {}
         self._lock = threading.Lock()
 
+    @property
+    def has_news(self) -> bool:
+        """Whether an image has come since the last look."""
+        return self._private.news.exists()
+
     def look(self) -> list[Seen]:
         """Return the images of the engine, without the one that the product builds itself."""
         timeout_s = NUMBERS.docker_timeout_s
         with self._lock, self._engine.errors("listing images", Cause.ENGINE_UNREACHABLE):
+            self._private.news.unlink(missing_ok=True)
             listed = self._engine.fetch("/images/json", timeout_s=timeout_s)
             containers = self._engine.fetch("/containers/json", params={"all": "true"}, timeout_s=timeout_s)
             self._forget_gone()
@@ -115,6 +125,9 @@ class Stock:
             created_at=datetime.fromtimestamp(int(item.get("Created") or 0), UTC),
             containers=tuple(
                 next(iter(one.get("Names") or ()), str(one["Id"])[:12]).lstrip("/") for one in others
+            ),
+            executions=tuple(
+                one["Labels"].get(f"{LABEL}.execution", "") for one in users if one not in others
             ),
             busy=bool(users),
             brought=brought if _ours(brought, names) else None,

@@ -8,14 +8,15 @@ from pathlib import Path
 from typing import Any
 
 from deployments.ensemble.members.container import BUILD
-from deployments.image.rules import ALWAYS
-from workers.executors.base import ExecutionRequest
+from deployments.image.rules import ALWAYS, NEVER, Ran, sources_of
+from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.images import records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REPOSITORY
 from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog
-from workers.executors.docker.images.checks import ready
+from workers.executors.docker.images.checks import look, ready
 from workers.executors.docker.network import Networks
 
 
@@ -48,13 +49,40 @@ class Images:
         """
         if request.params.get(BUILD):
             return self._builder.built(request, log)
-        if str(request.params.get("image")) == self._own and not self._own_checked:
+        name = str(request.params.get("image"))
+        if name == self._own and not self._own_checked:
             # This replaces an image that an older release made, or that holds older programs of the machine.
             self._make_own(request)
             self._own_checked = True
-        if prepared and request.params.get("pull_policy") == ALWAYS:
-            return request, self._allowed(replace(request, params={**request.params, "pull_policy": ""}))
-        return request, self._allowed(request)
+        if kept := self._kept(request):
+            moved = (look(self._engine, name) or {}).get("Id") != kept["Id"]
+            request, image = replace(request, image_id=str(kept["Id"]) if moved else ""), kept
+        elif prepared and request.params.get("pull_policy") == ALWAYS:
+            image = self._allowed(replace(request, params={**request.params, "pull_policy": ""}))
+        else:
+            image = self._allowed(request)
+        ran = Ran(str(image.get("Id") or ""), sources_of(name, image.get("RepoDigests") or ()))
+        return replace(request, image=ran), image
+
+    def _kept(self, request: ExecutionRequest) -> Mapping[str, Any] | None:
+        """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
+        if request.image.image_id and (found := look(self._engine, request.image.image_id)):
+            records.used(self._private.folder(request.image.image_id))
+            return found
+        for source in request.image.sources:
+            policy = NEVER if request.params.get("pull_policy") == NEVER else ""
+            try:
+                return self._allowed(
+                    replace(request, params={**request.params, "image": source, "pull_policy": policy})
+                )
+            except ExecutorError as error:
+                if error.cause not in (
+                    Cause.IMAGE_MISSING,
+                    Cause.IMAGE_UNAUTHORIZED,
+                    Cause.REGISTRY_UNREACHABLE,
+                ):
+                    raise
+        return None
 
     def obtain(self, request: ExecutionRequest) -> None:
         """Get an image that the engine misses although it was provided."""

@@ -213,7 +213,7 @@ def container(
     check of the image, which a label keeps.
     """
     params = request.params
-    image = str(params.get("image") or "")
+    image = request.image_id or str(params.get("image") or "")
     if not image:
         raise ExecutorError(Cause.START_FAILED, "execution.image is missing; give an image like alpine:3")
     document: dict[str, Any] = {

@@ -1,0 +1,1 @@
+"""What counts as a change: the files, secrets and images behind the members of an allocation."""

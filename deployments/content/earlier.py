@@ -1,0 +1,111 @@
+"""Lets a deployment keep the form in which release 0.2 has translated its compose file, as long as the file allows.
+
+That release kept no containers, knew no copies, and gave services that have nothing in common nodes of their own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from typing import Any
+
+from deployments.ensemble.members.container import KEEP, KEEPING
+from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
+from deployments.rules.versions import content_of
+from deployments.translate.naming import mentions
+from deployments.translate.service import NODE
+
+
+def is_earlier(spec: AllocationSpec) -> bool:
+    """Say whether an allocation of a translated file has the earlier form."""
+    return KEEP not in spec.execution.params
+
+
+def in_earlier_form(ensemble: Ensemble, before: Ensemble) -> Ensemble:
+    """Return the ensemble with the allocations and ports of `before` for the services that differ only in form."""
+    services: dict[str, list[str]] = {}
+    for name, spec in ensemble.allocations.items():
+        services.setdefault(spec.service, []).append(name)
+    ports, had = _ports(ensemble), _ports(before)
+
+    def same(name: str) -> bool:
+        new, old = ensemble.allocations[name], before.allocations.get(name)
+        if old is None or not is_earlier(old) or is_earlier(new) or _plain(new, new) != _plain(old, new):
+            return False
+        # Only the first copy had the public number.
+        pairs = zip(ports.get(name, ()), had.get(name, ()), strict=False)
+        return len(ports.get(name, ())) == len(had.get(name, ())) and all(
+            port == was or (new.copy_of and replace(port, public=0) == was) for port, was in pairs
+        )
+
+    kept = {name for names in services.values() if all(map(same, names)) for name in names}
+    allocations = {
+        name: replace(spec.with_params(_without(spec, before.allocations[name])), copy_of="")
+        if name in kept
+        else spec
+        for name, spec in ensemble.allocations.items()
+    }
+    ports |= {name: had.get(name, []) for name in kept}
+    nodes = {
+        key: replace(node, ports=tuple(port for name in node.allocations for port in ports.get(name, ())))
+        for key, node in ensemble.nodes.items()
+    }
+    return replace(ensemble, allocations=allocations, nodes=nodes) if kept else ensemble
+
+
+def _later(spec: AllocationSpec) -> set[str]:
+    """Return the members of an execution that the earlier release wrote differently."""
+    return {*KEEPING, *(["network_aliases"] if spec.copy_of else [])}
+
+
+def _plain(spec: AllocationSpec, new: AllocationSpec) -> dict[str, Any]:
+    params = {key: value for key, value in spec.execution.params.items() if key not in _later(new)}
+    return content_of(spec.with_params(params))
+
+
+def _without(new: AllocationSpec, old: AllocationSpec) -> dict[str, Any]:
+    params = {key: value for key, value in new.execution.params.items() if key not in _later(new)}
+    return params | {key: value for key, value in old.execution.params.items() if key in _later(new)}
+
+
+def _ports(ensemble: Ensemble) -> dict[str, list[PortSpec]]:
+    return {
+        name: ports for node in ensemble.nodes.values() for name, ports in node.ports_by_allocation.items()
+    }
+
+
+def on_earlier_nodes(ensemble: Ensemble, before: Ensemble) -> Ensemble:
+    """Return the ensemble with the nodes of `before`, unless services of different ones now need each other."""
+    if list(ensemble.nodes) != [NODE] or set(before.nodes) <= {NODE}:
+        return ensemble
+    whole, ties = ensemble.nodes[NODE], list(_ties(ensemble.allocations))
+    homes = {name: node.name for node in before.nodes.values() for name in node.allocations}
+    for one, other in ties:
+        if one in homes or other in homes:
+            homes.setdefault(other, homes.setdefault(one, homes.get(other, NODE)))
+    if any(homes.get(one, NODE) != homes.get(other, NODE) for one, other in ties):
+        return ensemble
+    members: dict[str, list[str]] = {}
+    for name in whole.allocations:
+        members.setdefault(homes.get(name, NODE), []).append(name)
+    nodes = {
+        key: replace(
+            whole,
+            name=key,
+            allocations=tuple(names),
+            ports=tuple(port for port in whole.ports if port.allocation in names),
+        )
+        for key, names in members.items()
+    }
+    return replace(ensemble, nodes=nodes)
+
+
+def _ties(allocations: Mapping[str, AllocationSpec]) -> Iterator[tuple[str, str]]:
+    """Yield pairs of allocations that belong on one node: one waits for the other, names it, or shares a volume."""
+    called = {word: name for name, spec in allocations.items() for word in (spec.service, spec.dns_name)}
+    users: dict[str, str] = {}
+    for name, spec in allocations.items():
+        texts = [str(one) for key in ("environment", "cmd") for one in spec.execution.params.get(key) or ()]
+        named = [called[word] for word in mentions(texts) & called.keys()]
+        sharing = [users.setdefault(volume.src, name) for volume in spec.volumes]
+        yield from ((name, other) for other in (*spec.depends_on, *named, *sharing, called[spec.service]))

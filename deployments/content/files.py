@@ -1,0 +1,79 @@
+"""Compares uploaded files by their content. The digest of a bundle also depends on the times of its files."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, Final
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.members.build import dockerfile_of
+from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
+from deployments.files.services import ignored_by_build, store_with
+from deployments.formats.entries import FOLDER, Entry, shown, side_by_side
+
+# Two clones of one commit differ in there.
+GIT: Final = b".git"
+NAMED_MAX: Final = 3
+
+
+class Comparison:
+    """Compares the bundles of one owner, each pair once."""
+
+    def __init__(self, owner: Identity) -> None:
+        self._owner = owner
+        self._same = cache(self._compared)
+
+    def adopted(self, params: Mapping[str, Any], before: Mapping[str, Any]) -> dict[str, Any]:
+        """Return an execution with the bundles of the one `before` in place of those with the same content."""
+        found = dict(params)
+        had = {file["path"]: file[BUNDLE] for file in before.get(FILES) or () if file.get(BUNDLE)}
+        if had and params.get(FILES):
+            found[FILES] = [
+                file | {BUNDLE: had[file["path"]]}
+                if self._same(had.get(file["path"]), file.get(BUNDLE), None)
+                else file
+                for file in params[FILES]
+            ]
+        build, built = params.get(BUILD) or {}, before.get(BUILD) or {}
+        path = dockerfile_of(build)
+        if path == dockerfile_of(built) and self._same(built.get(CONTEXT), build.get(CONTEXT), path):
+            found[BUILD] = {**build, CONTEXT: built[CONTEXT]}
+        return found
+
+    def _compared(self, before: str | None, after: str | None, dockerfile: str | None) -> bool:
+        if not before or not after:
+            return False
+        try:
+            return before == after or (
+                next(_differing(self._owner, before, after, dockerfile), None) is None
+                # The new version needs all of it, if it takes its place.
+                and bool(store_with(self._owner, before).complete(before))
+            )
+        except Refusal:
+            return False
+
+
+def files_changed(owner: Identity, before: str, after: str, dockerfile: str | None = None) -> str:
+    """Say which files differ between two bundles; "" if none. With a `dockerfile`, they are folders of a build."""
+    try:
+        entries = list(_differing(owner, before, after, dockerfile))
+    except Refusal:
+        return "other files"  # those of an old version may be gone
+    paths = [entry.path for entry in entries if entry.type != FOLDER] or [entry.path for entry in entries]
+    if not paths:
+        return ""
+    named = [*map(shown, paths[:NAMED_MAX]), *([".."] if len(paths) > NAMED_MAX else [])]
+    return f"{len(paths)} {'file' if len(paths) == 1 else 'files'}: {', '.join(named)}"
+
+
+def _differing(owner: Identity, before: str, after: str, dockerfile: str | None) -> Iterator[Entry]:
+    lists = (_entries(owner, digest, dockerfile) for digest in (before, after))
+    return (entry for old, new in side_by_side(*lists) if old != new and (entry := new or old))
+
+
+def _entries(owner: Identity, digest: str, dockerfile: str | None) -> Iterator[Entry]:
+    store = store_with(owner, digest)
+    entries = (entry for entry in store.entries(digest) if GIT not in entry.steps)
+    return entries if dockerfile is None else ignored_by_build(store, digest, dockerfile).kept(entries)
