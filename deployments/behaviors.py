@@ -40,6 +40,7 @@ from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from deployments.sharing.teams import demand_owner, own_team, team_set
 from deployments.submit import deployment_submit, name_of, read_given, warnings_before
+from deployments.version.selectors import wanted_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -268,6 +269,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
             str(row): {stream: _log_text(row, LogQuery(stream=stream)) for stream in ("stdout", "stderr")}
             for row in allocations
         }
+    services = {name: one.spec.service for name, one in wanted_in(deployment.version_id).items()}
     return messages.DeploymentInfoResponse(
         id=deployment.pk,
         name=deployment.name,
@@ -277,7 +279,9 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         reason=deployment.reason,
         reasons=deployment.reasons,
         manifest=manifest_of(deployment),
-        allocations=[allocation_view(row) for row in instances],
+        allocations=[
+            allocation_view(row) | {"service": services.get(row.name, row.name)} for row in instances
+        ],
         events=[
             dict(row) | {"at": row["at"].isoformat()}
             for row in deployment.events.values("at", "actor", "kind", "text", "data")

@@ -458,6 +458,8 @@ class Numbers(BidNumbers):
     visit_ticket_lifetime_s: float = 30.0
     publication_passed_on_s: float = 86_400.0  # after its end, a published deployment may get a next version
     visit_recheck_s: float = 5.0  # for new requests; account changes apply at once
+    visit_route_s: float = 0.25  # so long new requests may go to an instance that has been replaced
+    visit_wait_s: float = 30.0  # for the new instance of a service that is being updated
     visit_handshake_s: float = 120.0  # a notebook accepts a WebSocket only when its kernel runs
     visit_connections_kept: int = 16  # idle ones to each port
     visit_connection_kept_s: float = 15.0

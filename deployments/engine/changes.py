@@ -14,6 +14,7 @@ from deployments.engine.advance import advance_without_bids
 from deployments.engine.plan import OnUpdate
 from deployments.engine.wishes import deployment_start
 from deployments.models import Deployment, Update, Version
+from deployments.open.publishing import publications_follow
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import GOING_BACK, UpdateState
@@ -58,6 +59,8 @@ def change_to(
     updates.want(deployment, version, now)
     text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
     record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
+    if deployment.status in states.TERMINAL or deployment.running_at is None:
+        publications_follow(deployment)
     if deployment.status in states.TERMINAL:
         deployment_start(
             deployment.pk, actor=version.author, name=name, now=now, deadline_s=deadline_s, changed=True

@@ -15,6 +15,7 @@ from deployments.bids.services.rounds import round_end
 from deployments.engine import plan
 from deployments.engine.facts import Update
 from deployments.models import Deployment, Version
+from deployments.open.publishing import publications_follow
 from deployments.rules.events import EventKind
 from deployments.rules.states import GOING_BACK, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record
@@ -85,6 +86,8 @@ def turn(deployment: Deployment, action: plan.OnUpdate, now: datetime, actor: st
     if state in UPDATE_ENDED:
         deployment.update = None
         Deployment.objects.filter(pk=deployment.pk).update(update=None)
+        if state is not UpdateState.SUPERSEDED:
+            publications_follow(deployment)
     text = NEWS[state].format(number=row.version.number, previous=row.previous.number) + told
     record(deployment, EventKind.UPDATE, text[:1000], actor=actor, state=state, version=row.version.number)
 

@@ -68,6 +68,11 @@ class WebAddress(models.Model):
     def __str__(self) -> str:
         return self.name
 
+    @property
+    def service(self) -> str:
+        """The name of its service. It leads there on whatever ensemble node that is."""
+        return self.allocation.partition(".")[2]
+
 
 class Visit(models.Model):
     """The access of one browser to one web address: first a ticket for one use, then a cookie.

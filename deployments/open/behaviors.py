@@ -14,12 +14,13 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.models import Access, Allocation
 from deployments.open.publishing import domain_set, publish
+from deployments.open.routes import allocation_meant, route_of
 from deployments.open.rules import PUBLISH
 from deployments.open.selectors import access_at
 from deployments.open.services import OPEN, Ticket, not_running
 from deployments.open.visits import address_of
 from deployments.rules.events import EventKind
-from deployments.selectors import allocation_of, deployment_get
+from deployments.selectors import deployment_get
 from deployments.services.timeline import record
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -32,7 +33,7 @@ class PortNamed(Message):
     allocation_name: str = Field(
         "",
         alias="AllocationName",
-        description="Name of the allocation. It may be empty if the deployment has only one.",
+        description="Name of the allocation or service. It may be empty if the deployment has only one.",
     )
     port: int = Field(alias="Port", ge=1, le=65_535, description="The port inside the allocation.")
 
@@ -65,7 +66,7 @@ class OpenResponse(Message):
 def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     """Connect to a TCP port of a running allocation. The response contains a ticket for WebSockets that carry bytes."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation = allocation_of(deployment, request.allocation_name)
+    allocation, name = allocation_meant(deployment, request.allocation_name)
     if call.source == "peer":
         raise Refusal(
             "open_needs_login",
@@ -73,24 +74,25 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
             status=409,
             hint=f"{DMS} forward --url URL --token TOKEN",
         )
-    answer = open_ticket(call, allocation, request.port, "/ws/port/")
+    answer = open_ticket(call, allocation, request.port, "/ws/port/", name)
     if request.web:
         answer.web_name = address_of(allocation, request.port).name
         answer.web_domain = settings.DMS_APPS_DOMAIN
     return answer
 
 
-def open_ticket(call: Call, allocation: Allocation, port: int, door: str) -> OpenResponse:
-    """Issue a ticket for a port of a running allocation. `door` is the path of the WebSocket."""
-    if allocation.status != Allocation.Status.RUNNING:
+def open_ticket(call: Call, allocation: Allocation, port: int, door: str, service: str = "") -> OpenResponse:
+    """Issue a ticket for a port of an allocation that runs or is being replaced. `door` is the socket's path."""
+    runs = allocation.status == Allocation.Status.RUNNING
+    if not (runs or (service and route_of(allocation.deployment_id, service).changing)):
         raise not_running(allocation)
-    ticket = Ticket(call.invoker.pk, allocation.pk, port, site=call.source == "peer").text()
+    ticket = Ticket(call.invoker.pk, allocation.pk, port, call.source == "peer", service).text()
     return OpenResponse(
         ticket=ticket,
         path=f"{door}{ticket}/" if call.source != "peer" else door,
         lifetime_s=NUMBERS.open_ticket_lifetime_s,
         allocation_id=allocation.public_id,
-        allocation_name=str(allocation),
+        allocation_name=f"{allocation.ensemble_node}.{service or allocation.name}",
     )
 
 
@@ -127,7 +129,7 @@ class PublishResponse(Message):
 def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
     """Choose who may open a port in a browser, and give it a domain. Only operators set domains."""
     deployment = deployment_get(call.invoker, request.ensemble_id, to=call.path)
-    allocation = allocation_of(deployment, request.allocation_name)
+    allocation, _ = allocation_meant(deployment, request.allocation_name)
     if request.domain is not None and not sees_all(call.invoker):
         raise Refusal(
             "not_authorized",
@@ -146,7 +148,7 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         record(
             deployment,
             EventKind.PUBLISH,
-            f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {allocation}",
+            f"{call.invoker} lets {address.get_access_display()} open port {request.port} of {address.allocation}",
             allocation=allocation,
             actor=call.invoker.did,
         )

@@ -8,6 +8,7 @@ from __future__ import annotations
 import hmac
 import secrets
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 
 from django.conf import settings
@@ -18,15 +19,17 @@ from capabilities.models import Identity
 from capabilities.rules.hosts import loopback
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble import parse
 from deployments.ensemble.manifest import manifest_key
 from deployments.ensemble.model import Ensemble
-from deployments.models import Access, Deployment, WebAddress
+from deployments.models import Access, Deployment, Version, WebAddress
 from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.open.selectors import Publication, addresses, is_public
 from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on
 from deployments.services.timeline import announce, record
 from deployments.sharing.teams import rights_changed
+from deployments.version.selectors import ensemble_in
 
 
 def publish(
@@ -84,12 +87,43 @@ def _of_former_versions(
     new: Deployment, ensemble: Ensemble, now: datetime
 ) -> Iterator[tuple[WebAddress, Deployment, Identity]]:
     """Yield the public addresses of its name that fit the ensemble, each with its deployment and its publisher."""
-    names = {manifest_key(node.name, name) for node in ensemble.nodes.values() for name in node.allocations}
+    names = _labels(ensemble)
     rows = addresses().filter(owner=new.owner, deployment_name=new.name, only="", deployment__isnull=False)
     for address in rows.exclude(deployment=new):
         old, publisher = address.deployment, address.published_by
-        if old and publisher and address.allocation in names and is_public(address, now):
+        if old and publisher and address.service in names and is_public(address, now):
             yield address, old, publisher
+
+
+def _labels(ensemble: Ensemble) -> dict[str, str]:
+    """Return `node.name` for the names of all allocations and services. A service is where its first copy is."""
+    found: dict[str, str] = {}
+    for node in ensemble.nodes.values():
+        for name in node.allocations:
+            for called in (name, ensemble.allocations[name].service):
+                found.setdefault(called, manifest_key(node.name, called))
+    return found
+
+
+def publications_follow(deployment: Deployment) -> None:
+    """End the publications of the services that a deployment has dropped for good; one with 0 replicas keeps its own.
+
+    Otherwise a later service of the same name would be public at once.
+    """
+    labels = _labels(ensemble_in(deployment.version_id))
+    for address in addresses().filter(deployment=deployment):
+        if label := labels.get(address.service):
+            if label != address.allocation:
+                with suppress(IntegrityError), transaction.atomic():  # it may have had that name before
+                    WebAddress.objects.filter(pk=address.pk).update(allocation=label)
+            continue
+        written = parse(
+            Version.objects.values_list("source", flat=True).get(pk=deployment.version_id)
+        ).written
+        if written is None or address.service not in written.allocations:
+            publish(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
+            text = f"port {address.port} of {address.allocation} is no longer public: the service is gone"
+            record(deployment, EventKind.PUBLISH, text)
 
 
 def publications_end(deleted: Iterable[Deployment]) -> None:

@@ -6,7 +6,7 @@ ticket says only who asked for which port, and that the audit log has an entry a
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass
 from datetime import timedelta
 
 from django.core import signing
@@ -17,9 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.rules.paths import path_at
-from deployments.selectors import key_of
 from deployments.sharing.checks import allocation_refused
-from node.machine.rules.instances import public_id
 
 OPEN = "/dms/node/deployment/open"
 SALT = "dms.open"
@@ -30,23 +28,28 @@ CONNECTIONS = SharedSupply(
 
 @dataclass(frozen=True, slots=True)
 class Ticket:
-    """The right to connect to a port. `site`: the holder is another site, which needs no login."""
+    """The right to connect to a port. `site`: the holder is another site, which needs no login.
+
+    A person's ticket outlasts its instance. It leads to the allocation of the same name while that is ready, and else
+    to another copy of `service`, if it names one. Another site asks again.
+    """
 
     identity: int
     allocation: str
     port: int
     site: bool
+    service: str = ""
 
     def text(self) -> str:
         """Return the signed ticket."""
-        return signing.dumps([self.identity, self.allocation, self.port, self.site], salt=SALT, compress=True)
+        return signing.dumps(astuple(self), salt=SALT, compress=True)
 
 
 def ticket_read(text: str) -> Ticket:
     """Return the ticket that this site signed; Refusal if it did not, or too long ago."""
     try:
         lifetime = timedelta(seconds=NUMBERS.open_ticket_lifetime_s)
-        identity, allocation, port, site = signing.loads(text, salt=SALT, max_age=lifetime)
+        members = signing.loads(text, salt=SALT, max_age=lifetime)
     except (signing.BadSignature, ValueError):
         raise Refusal(
             "ticket_spent",
@@ -54,24 +57,16 @@ def ticket_read(text: str) -> Ticket:
             status=403,
             hint=f"{OPEN} issues a new one",
         ) from None
-    return Ticket(identity, allocation, port, site)
-
-
-def ticket_now(ticket: Ticket) -> Ticket:
-    """Return a person's ticket for the instance that serves now: it outlasts a move. Another site asks again."""
-    key = "" if ticket.site else key_of(public_id(ticket.allocation))
-    return replace(ticket, allocation=key) if key else ticket
+    return Ticket(*members)
 
 
 def open_refused(identity: Identity, ticket: Ticket) -> Refusal | None:
-    """Return why the holder may not connect with the ticket, or None."""
+    """Return why the holder may not connect with the ticket, or None. Whether it runs is another question."""
     allocation = Allocation.objects.defer("spec").filter(pk=ticket.allocation).first()
     if allocation is None or identity.pk != ticket.identity:
         return Refusal("not_found", "the allocation no longer exists", status=404)
     path = path_at(allocation.deployment_id, "open") if ticket.site else OPEN
-    if refusal := allocation_refused(identity, allocation.pk, path):
-        return refusal
-    return None if allocation.status == Allocation.Status.RUNNING else not_running(allocation)
+    return allocation_refused(identity, allocation.pk, path)
 
 
 def not_running(allocation: Allocation) -> Refusal:

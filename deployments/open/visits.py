@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+from contextlib import suppress
 from datetime import datetime, timedelta
 
 from django.conf import settings
@@ -12,36 +13,36 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble.manifest import manifest_key
 from deployments.models import DOCUMENTS, Allocation, Deployment, Visit, WebAddress
+from deployments.open.routes import named, service_of
 from deployments.open.rules import names_for, secret_digest
 from deployments.rules import states
 from deployments.selectors import LATEST, last_in_charge, serving
 
 
 def address_of(allocation: Allocation, port: int) -> WebAddress:
-    """Return the web address of a port; the first time, give it a name."""
-    deployment = allocation.deployment
-    values = {
-        "owner": deployment.owner,
-        "deployment_name": deployment.name,
-        "allocation": str(allocation),
-        "port": port,
-    }
-    rows = WebAddress.objects.filter(**values)
-    if published := rows.filter(deployment=deployment).first():
+    """Return the web address of a port of a service; the first time, give it a name."""
+    deployment, service = allocation.deployment, service_of(allocation)
+    values = {"owner": deployment.owner, "deployment_name": deployment.name, "port": port}
+    label = manifest_key(allocation.ensemble_node, service)
+
+    def known(**where: object) -> WebAddress | None:
+        """Return the address of the service on any ensemble node. Earlier releases gave one to each copy."""
+        rows = WebAddress.objects.filter(**values, **where).order_by("pk")
+        own = [row for row in rows if row.service in (service, allocation.name)]
+        return min(own, key=lambda row: row.allocation != label, default=None)
+
+    if published := known(deployment=deployment):
         return published
-    meant = _deployment(rows.filter(only="").first() or WebAddress(**values))
+    meant = _deployment(known(only="") or WebAddress(**values))
     # Another deployment of the same name runs, too, and the name alone leads to that one.
     only = "" if meant is None or meant.pk == deployment.pk else deployment.pk
-    found = WebAddress.objects.filter(only=only, **values).first()
-    while found is None:
-        name = _free_name(deployment.name, allocation.name, port)
-        try:
-            with transaction.atomic():
-                found = WebAddress.objects.create(name=name, only=only, **values)
-        except IntegrityError:
-            # Somebody else has just opened the same port, or has taken the name.
-            found = WebAddress.objects.filter(only=only, **values).first()
+    while (found := known(only=only)) is None:
+        name = _free_name(deployment.name, service, port)
+        # Somebody else may just have opened the same port, or have taken the name.
+        with suppress(IntegrityError), transaction.atomic():
+            WebAddress.objects.create(name=name, only=only, allocation=label, **values)
     return found
 
 
@@ -55,13 +56,12 @@ def _free_name(deployment: str, allocation: str, port: int) -> str:
 
 
 def allocation_at(address: WebAddress) -> Allocation | None:
-    """Return the allocation to which a web address leads, None while its deployment has none."""
+    """Return a copy of the service to which a web address leads, None while its deployment has none."""
     deployment = _deployment(address)
     if deployment is None:
         return None
-    node, _, name = address.allocation.partition(".")
     rows = deployment.allocations.select_related("deployment", "node").defer("spec")
-    return rows.filter(ensemble_node=node, name=name).first()
+    return rows.filter(named(deployment, address.service)).first()
 
 
 def _deployment(address: WebAddress) -> Deployment | None:

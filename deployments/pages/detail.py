@@ -14,6 +14,7 @@ from deployments.ensemble.problems import Problem
 from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
 from deployments.open.probes import PROBES
+from deployments.open.routes import service_of
 from deployments.pages.rules.progress import Line, Step, steps, timeline
 from deployments.pages.sites import (
     Bids,
@@ -80,11 +81,15 @@ class DeploymentPage:
 
     @property
     def web_pages(self) -> list[tuple[str, int]]:
-        """The first ports that people can open in a browser, with the names of their allocations."""
+        """The first ports that people can open in a browser, with the names of their services."""
         running = [
             a for a in self.allocations if a.standing == "running" and a.node.site not in self.lost_sites
         ]
-        return [(str(a), port) for a in running for port in self.web_ports.get(a.pk, ())][:WEB_PAGES_SHOWN]
+        first: dict[tuple[str, int], tuple[str, int]] = {}
+        for a in running:
+            for port in self.web_ports.get(a.pk, ()):
+                first.setdefault((service_of(a), port), (f"{a.ensemble_node}.{service_of(a)}", port))
+        return list(first.values())[:WEB_PAGES_SHOWN]
 
     @property
     def more_replaced(self) -> bool:

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import re
 import secrets
+from collections.abc import MutableMapping
 from http import HTTPStatus
+from typing import Any
 from urllib.parse import parse_qs, quote, urlencode
 
 from channels.db import database_sync_to_async
@@ -26,14 +28,17 @@ from dmsweb.proxy.http import Receive, Scope, Send, exchange
 from dmsweb.proxy.rules.headers import SAFE, Headers, cookie, from_elsewhere, to_service
 from dmsweb.proxy.rules.hosts import LOCAL, service_named, split
 from dmsweb.proxy.websocket import carry
+from workers.connection.copies import UPDATING, Way, service_port
 
 # Paths below this one are the site's, also on the origin of a service.
 OWN = "/.dms/"
 ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
 # A service that starts soon: its page asks again by itself.
-WAITS = frozenset(("allocation_not_running", "port_closed"))
+WAITS = frozenset(("allocation_not_running", "port_closed", UPDATING))
+RETRY_AFTER = (b"retry-after", b"2")
 TITLES = {
+    UPDATING: "It is being updated",
     "port_closed": "Nothing listens there yet",
     "allocation_not_running": "It does not run",
     "not_found": "Not found",
@@ -88,7 +93,7 @@ class Request:
         except Refusal as refusal:
             await self._refuse(refusal.status, refusal.code, refusal.detail)
         except Unopened as fault:
-            await self._refuse(502, fault.code, fault.detail)
+            await self._refuse(503 if fault.code == UPDATING else 502, fault.code, fault.detail)
 
     async def _pass_on(self) -> None:
         method = "GET" if self.socket else self.scope["method"]
@@ -100,8 +105,27 @@ class Request:
         client = self.scope.get("client") or ("", 0)
         headers = to_service(self.headers, client=client[0], scheme=self.scheme)
         work = carry if self.socket else exchange
+        way = Way(
+            service_port(target.deployment, target.service, target.port),
+            preferred=cookie(self.headers, cookie_name(self.secure, "copy")),
+            visit=key.cookie if target.visitor else "",  # all who have a link have the same cookie
+        )
+        # A service may get copies later. Where the site has a cookie anyway, a visitor then keeps the first one.
+        early = not target.public and b"text/html" in dict(self.headers).get(b"accept", b"")
+
+        async def send(message: MutableMapping[str, Any]) -> None:
+            moved = "headers" in message and way.copy and way.copy.name != way.preferred
+            if moved and way.copy and (early or way.copy.name != target.service or len(way.route.copies) > 1):
+                message["headers"] = [*message["headers"], self._cookie("copy", way.copy.name)]
+            await self.send(message)
+
         with await CONNECTIONS.aheld(target.holder(client[0])):
-            await work(target, self.scope, headers, self.receive, self.send, GATE.watched(key))
+            await work(way, self.scope, headers, self.receive, send, GATE.watched(key))
+
+    def _cookie(self, kind: str, value: str) -> tuple[bytes, bytes]:
+        more = "; Secure" if self.secure else ""
+        text = f"{cookie_name(self.secure, kind)}={value}; Path=/; HttpOnly; SameSite=Lax{more}"
+        return b"set-cookie", text.encode()
 
     async def _own(self) -> None:
         """Let a browser in that comes from the site with a ticket, or with a link that its owner has passed on."""
@@ -114,9 +138,7 @@ class Request:
         else:
             made = await database_sync_to_async(visit_enter)(self.name, asked.get("ticket", [""])[0])
         path = asked.get("path", ["/"])[0]
-        more = "; Secure" if self.secure else ""
-        value = f"{cookie_name(self.secure)}={made}; Path=/; HttpOnly; SameSite=Lax{more}"
-        await self._redirect(local_path(path), HTTPStatus.SEE_OTHER, (b"set-cookie", value.encode()))
+        await self._redirect(local_path(path), HTTPStatus.SEE_OTHER, self._cookie("visit", made))
 
     async def _check_link(self, secret: str) -> None:
         """Refuse a link that does not count any more."""
@@ -188,6 +210,8 @@ class Request:
     async def _respond(self, status: int, headers: Headers, body: bytes) -> None:
         kind = "websocket.http.response" if self.socket else "http.response"
         length = [(b"content-length", str(len(body)).encode()), (b"cache-control", b"no-store")]
+        if status == HTTPStatus.SERVICE_UNAVAILABLE:
+            headers = [*headers, RETRY_AFTER]
         await self.send({"type": f"{kind}.start", "status": int(status), "headers": [*headers, *length]})
         await self.send({"type": f"{kind}.body", "body": body})
 

@@ -25,6 +25,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.models import Access
 from deployments.open.publishing import open_to_all
+from deployments.open.routes import service_of
 from deployments.open.selectors import access_at, addresses
 from deployments.open.services import Ticket, open_refused
 from deployments.open.visits import allocation_at, visit_of
@@ -41,25 +42,25 @@ _threads = ThreadPoolExecutor(4, thread_name_prefix="visit")
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The port to which a request goes. `attempt` changes when the allocation restarts.
+    """The port of a service to which a request goes.
 
     `public`: everybody may open it, so a request of any page may pass. `visitor` is the person who has come, if
     they are logged in.
     """
 
-    allocation: str
-    attempt: str
+    deployment: str
+    service: str
     port: int
     public: bool = False
     owner: int = 0
-    visitor: int = field(default=0, compare=False)
+    visitor: int = 0
 
     def holder(self, address: str) -> Holder:
         """Return for whom a connection from this IP address counts. Strangers share one part for each publisher."""
         return (
             (self.visitor,)
             if self.visitor
-            else (("visitors", self.owner), self.allocation, address_key(address))
+            else (("visitors", self.owner), (self.deployment, self.service), address_key(address))
         )
 
 
@@ -180,15 +181,16 @@ def _checked(key: Key) -> Kept:
             if not Entrance(visit.identity, visit.user, session=visit.login).holds():
                 raise NotEntered
         if allocation is None:
-            raise Refusal(
-                "not_found", f"There is no deployment {address.deployment_name} any more.", status=404
+            text = (
+                f"There is no service {address.service} in a deployment {address.deployment_name} any more."
             )
+            raise Refusal("not_found", text, status=404)
         ticket = Ticket(identity.pk, allocation.pk, address.port, site=False)
         if refusal := open_refused(identity, ticket):
             raise refusal
         result: Target | Exception = Target(
-            allocation.pk,
-            allocation.execution_id,
+            allocation.deployment_id,
+            service_of(allocation),
             address.port,
             public=access_at(address, meant) == Access.EVERYBODY,
             owner=address.owner_id,
@@ -208,6 +210,6 @@ def _checked(key: Key) -> Kept:
 GATE = Gate()
 
 
-def cookie_name(secure: bool) -> str:
-    """Return the name of the cookie of a visit. With `__Host-`, no other host can set it."""
-    return "__Host-dms_visit" if secure else f"dms_visit_{settings.DMS_PORT}"
+def cookie_name(secure: bool, kind: str = "visit") -> str:
+    """Return the name of the cookie of a `visit`, or of its `copy`. With `__Host-`, no other host can set it."""
+    return f"__Host-dms_{kind}" if secure else f"dms_{kind}_{settings.DMS_PORT}"

@@ -9,11 +9,12 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.outside import OUTSIDE, Unopened
+from deployments.open.routes import Copy
+from deployments.outside import Unopened
 from dmsweb.proxy.connection import ServiceConnection
-from dmsweb.proxy.gate import Target
 from dmsweb.proxy.rules.headers import SAFE, Headers, to_browser
 from dmsweb.sockets.watch import Lapsed
+from workers.connection.copies import ServicePort, Way, connect_to
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]
@@ -21,22 +22,15 @@ Send = Callable[[MutableMapping[str, Any]], Awaitable[None]]
 Watch = AbstractAsyncContextManager[None]
 
 
-async def connect(target: Target, factory: Callable[[], asyncio.Protocol]) -> asyncio.Protocol:
-    """Return a protocol that is connected to the service; Unopened says why that is not possible."""
-    if OUTSIDE.connections is None:
-        raise Unopened("open_unavailable", "this process cannot connect to allocations")
-    return (await OUTSIDE.connections.open(target.allocation, target.port, factory))[1]
-
-
 class Pool:
-    """Idle connections to services, for their next requests."""
+    """Idle connections to the ports of services, for their next requests."""
 
     def __init__(self) -> None:
-        self._idle: dict[Target, list[tuple[float, ServiceConnection]]] = {}
+        self._idle: dict[ServicePort, dict[Copy, list[tuple[float, ServiceConnection]]]] = {}
 
-    def take(self, target: Target) -> ServiceConnection | None:
+    def take(self, port: ServicePort, copy: Copy) -> ServiceConnection | None:
         """Return the connection that was used last, if one is still open."""
-        idle = self._idle.get(target, [])
+        idle = self._idle.get(port, {}).get(copy, [])
         while idle:
             since, connection = idle.pop()
             if not connection.lost and time.monotonic() - since < NUMBERS.visit_connection_kept_s:
@@ -44,27 +38,33 @@ class Pool:
             connection.close()
         return None
 
-    def give(self, target: Target, connection: ServiceConnection) -> None:
-        """Keep a connection after a request, and close those that were kept for too long."""
-        idle = self._idle.setdefault(target, [])
+    def give(self, port: ServicePort, copy: Copy, connection: ServiceConnection) -> None:
+        """Keep a connection after a request."""
+        idle = self._idle.setdefault(port, {}).setdefault(copy, [])
         idle.append((time.monotonic(), connection))
-        asyncio.get_running_loop().call_later(NUMBERS.visit_connection_kept_s, self._clear, target)
+        asyncio.get_running_loop().call_later(NUMBERS.visit_connection_kept_s, self._clear, port)
         if len(idle) > NUMBERS.visit_connections_kept:
             idle.pop(0)[1].close()
+        self._clear(port)
 
-    def _clear(self, target: Target) -> None:
-        idle = self._idle.get(target, [])
-        while idle and time.monotonic() - idle[0][0] >= NUMBERS.visit_connection_kept_s - 0.1:
-            idle.pop(0)[1].close()
-        if not idle:
-            self._idle.pop(target, None)
+    def _clear(self, port: ServicePort) -> None:
+        """Close what was kept for too long, and what leads to a replaced instance: that waits for it to end."""
+        copies = self._idle.get(port, {})
+        for copy, idle in list(copies.items()):
+            kept_s = NUMBERS.visit_connection_kept_s - 0.1 if copy in port.latest.copies else 0.0
+            while idle and time.monotonic() - idle[0][0] >= kept_s:
+                idle.pop(0)[1].close()
+            if not idle:
+                del copies[copy]
+        if not copies:
+            self._idle.pop(port, None)
 
 
 POOL = Pool()
 
 
 async def exchange(
-    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
+    way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
 ) -> None:
     """Pass on the request with these headers, and the answer. Raises Unopened before the answer has begun.
 
@@ -79,24 +79,31 @@ async def exchange(
 
     try:
         async with watch:
-            await _exchange(target, scope, headers, receive, noted)
+            await _exchange(way, scope, headers, receive, noted)
     except Lapsed:
         if not begun:
             raise
 
 
-async def _exchange(target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send) -> None:
+async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send) -> None:
     given = dict(scope["headers"])
     has_body = b"transfer-encoding" in given or given.get(b"content-length", b"0") != b"0"
     if has_body and b"content-length" not in given:
         headers = [*headers, (b"transfer-encoding", b"chunked")]
-    reused = POOL.take(target) if scope["method"] in SAFE and not has_body else None
+    # Only such a request may be sent twice. A kept connection may turn out to be closed, so no other gets one.
+    reuse = repeatable = scope["method"] in SAFE and not has_body
     path = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
-    for connection in (reused, None):
-        if connection is None:
-            made = await connect(target, ServiceConnection)
-            assert isinstance(made, ServiceConnection)
-            connection = made
+    port = way.port
+
+    async def connected(copy: Copy) -> tuple[Copy, ServiceConnection, bool]:
+        if reuse and (kept := POOL.take(port, copy)):
+            return copy, kept, True
+        _, made = await connect_to(copy.key, port.number, ServiceConnection)
+        assert isinstance(made, ServiceConnection)
+        return copy, made, False
+
+    while True:
+        copy, connection, reused = await way.open(connected)
         sending: asyncio.Task[None] | None = None
         whole = False
         try:
@@ -105,9 +112,10 @@ async def _exchange(target: Target, scope: Scope, headers: Headers, receive: Rec
                 sending = asyncio.ensure_future(_send_body(connection, receive, given, has_body))
                 status, found = await connection.head()
             except OSError as fault:
-                if connection is reused:
-                    continue  # the service had closed it before the request arrived
-                raise Unopened("bad_answer", f"port {target.port} gave no answer: {fault}") from None
+                reuse, waits = False, sending is None or not sending.done()
+                if repeatable and waits and (reused or await way.again()):
+                    continue
+                raise Unopened("bad_answer", f"port {port.number} gave no answer: {fault}") from None
             await send(
                 {"type": "http.response.start", "status": status, "headers": to_browser(status, found)}
             )
@@ -121,7 +129,7 @@ async def _exchange(target: Target, scope: Scope, headers: Headers, receive: Rec
                 sending.cancel()
                 await asyncio.gather(sending, return_exceptions=True)
             if whole and connection.reusable and connection.sent and not connection.lost:
-                POOL.give(target, connection)
+                POOL.give(port, copy, connection)
             else:
                 connection.close()
         return

@@ -18,8 +18,8 @@ from capabilities.caller import identity_of
 from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
-from deployments.allocation.requests import allocation_or_404
 from deployments.models import Access, Allocation, WebAddress
+from deployments.open.routes import allocation_meant, service_of
 from deployments.open.rules import PUBLISH
 from deployments.open.selectors import access_at
 from deployments.open.services import OPEN
@@ -36,7 +36,7 @@ from node.pages.requests import invoke
 @never_cache
 def open_port(request: HttpRequest, pk: str, allocation: str, port: int) -> HttpResponse:
     """Open a port of an allocation in the browser."""
-    return _enter(request, allocation_or_404(identity_of(request), pk, allocation), port, None, "/")
+    return _enter(request, _allocation(request, pk, allocation), port, None, "/")
 
 
 @require_safe
@@ -58,7 +58,7 @@ def open_name(request: HttpRequest, name: str) -> HttpResponse:
 def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> HttpResponse:
     """Show and change who may open a port in a browser."""
     identity = identity_of(request)
-    found = allocation_or_404(identity, pk, allocation)
+    found = _allocation(request, pk, allocation)
     deployment = found.deployment
     if not may(identity, PUBLISH) or lacks_on(identity, deployment, PUBLISH):
         raise PermissionDenied("your role does not allow you to publish services")
@@ -80,6 +80,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
     shown = f"{address.domain}{at_port}" if address.domain else host
     context = {
         "allocation": found,
+        "service": service_of(found),
         "port": port,
         "choices": Access.choices,
         "address": address,
@@ -105,6 +106,14 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
     return HttpResponse("yes\n", content_type="text/plain")
 
 
+def _allocation(request: HttpRequest, pk: str, name: str) -> Allocation:
+    """Return an allocation, or a copy of a service, of a deployment that the person may see."""
+    try:
+        return allocation_meant(get_object_or_404(visible_to(identity_of(request)), pk=pk), name)[0]
+    except Refusal as refusal:
+        raise Http404(refusal.detail) from refusal
+
+
 def _enter(
     request: HttpRequest,
     allocation: Allocation,
@@ -119,7 +128,7 @@ def _enter(
     invoke(
         request,
         OPEN,
-        {"EnsembleID": allocation.deployment_id, "AllocationName": str(allocation), "Port": port},
+        {"EnsembleID": allocation.deployment_id, "AllocationName": service_of(allocation), "Port": port},
     )
     address = address or address_of(allocation, port)
     host = host or service_host(request.get_host(), address.name, settings.DMS_APPS_DOMAIN)

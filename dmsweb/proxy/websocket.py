@@ -12,22 +12,21 @@ from websockets.typing import Origin, Subprotocol
 from websockets.uri import parse_uri
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.open.routes import Copy
 from deployments.outside import Unopened
-from dmsweb.proxy.gate import Target
-from dmsweb.proxy.http import Receive, Scope, Send, Watch, connect
+from dmsweb.proxy.http import Receive, Scope, Send, Watch
 from dmsweb.proxy.rules.headers import Headers, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
+from workers.connection.copies import Way, connect_to
 
 # The client library writes these itself.
 OF_THE_HANDSHAKE = frozenset((b"host", b"origin", b"user-agent"))
 LEFT = 1001
 
 
-async def carry(
-    target: Target, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch
-) -> None:
+async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch) -> None:
     """Open a WebSocket to the service and pass messages on until either side closes. Raises Unopened before that."""
-    service = await _opened(target, scope, headers, send)
+    service = await _opened(way, scope, headers, send)
     if service is None:
         return
     tasks = [asyncio.ensure_future(work) for work in (_there(service, receive), _back(service, send))]
@@ -47,36 +46,46 @@ async def carry(
         await service.close(LEFT)
 
 
-async def _opened(target: Target, scope: Scope, headers: Headers, send: Send) -> ClientConnection | None:
+async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> ClientConnection | None:
     """Shake hands with the service, then with the browser. Return None if the service refuses."""
     given = dict(scope["headers"])
     query = b"?" + scope["query_string"] if scope["query_string"] else b""
     host, path = given[b"host"].decode("latin-1"), (scope["raw_path"] + query).decode("latin-1")
-    protocol = ClientProtocol(
-        parse_uri(f"ws://{host}{path}"),
-        origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
-        subprotocols=[Subprotocol(name) for name in scope["subprotocols"]] or None,
-        max_size=NUMBERS.visit_message_max_bytes,
-    )
-    service = await connect(
-        target, lambda: ClientConnection(protocol, ping_interval=None, close_timeout=1.0, max_queue=4)
-    )
-    assert isinstance(service, ClientConnection)
+
+    async def connected(copy: Copy) -> ClientConnection:
+        protocol = ClientProtocol(
+            parse_uri(f"ws://{host}{path}"),
+            origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
+            subprotocols=[Subprotocol(name) for name in scope["subprotocols"]] or None,
+            max_size=NUMBERS.visit_message_max_bytes,
+        )
+        _, made = await connect_to(
+            copy.key,
+            way.port.number,
+            lambda: ClientConnection(protocol, ping_interval=None, close_timeout=1.0, max_queue=4),
+        )
+        assert isinstance(made, ClientConnection)
+        return made
+
     kept = [
         (name.decode(), value.decode("latin-1"))
         for name, value in headers
         if name not in OF_THE_HANDSHAKE and not name.startswith(b"sec-websocket-")
     ]
     agent = given.get(b"user-agent")
-    try:
-        async with asyncio.timeout(NUMBERS.visit_handshake_s):
-            await service.handshake(kept, agent.decode("latin-1") if agent else None)
-    except InvalidStatus as fault:
-        await _refused(fault, send)
-        return None
-    except (InvalidHandshake, OSError, EOFError, TimeoutError) as fault:
-        service.transport.abort()
-        raise Unopened("bad_answer", f"port {target.port} opened no WebSocket: {fault}") from None
+    while True:
+        service = await way.open(connected)
+        try:
+            async with asyncio.timeout(NUMBERS.visit_handshake_s):
+                await service.handshake(kept, agent.decode("latin-1") if agent else None)
+            break
+        except InvalidStatus as fault:
+            await _refused(fault, send)
+            return None
+        except (InvalidHandshake, OSError, EOFError, TimeoutError) as fault:
+            service.transport.abort()
+            if isinstance(fault, TimeoutError) or not await way.again():
+                raise Unopened("bad_answer", f"port {way.port.number} opened no WebSocket: {fault}") from None
     assert service.response is not None
     cookies = [
         (b"set-cookie", value.encode("latin-1")) for value in service.response.headers.get_all("Set-Cookie")

@@ -19,10 +19,13 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Holder
 from deployments.allocation.selectors import holder_of
-from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_now, ticket_read
-from deployments.outside import OUTSIDE, Unopened
+from deployments.models import Allocation
+from deployments.open.services import CONNECTIONS, Ticket, open_refused, ticket_read
+from deployments.outside import Unopened
 from dmsweb.sockets.access import Entrance, SiteEntrance, entrance
 from dmsweb.sockets.watch import ACCESS_ENDED, Watched, look_at
+from workers.connection.copies import Way, connect_to, service_port
+from workers.connection.source import Connected, Factory
 from workers.connection.streams import Streams, Unconnected, splice
 from workers.connection.transport import CarriedTransport
 
@@ -50,7 +53,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         await self.accept()
         with ExitStack() as held:
             try:
-                self.ticket = await database_sync_to_async(ticket_now)(self.given_ticket())
+                self.ticket = self.given_ticket()
                 if refusal := await look_at(who, partial(open_refused, ticket=self.ticket))():
                     raise refusal
                 held.enter_context(await CONNECTIONS.aheld(await self.holder()))
@@ -59,7 +62,7 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
                 await self.send(text_data=json.dumps({"error": refusal.problem()}))
                 await self.close(REFUSED)
                 return
-            self.watch(who, look_at(who, self._refused))
+            self.watch(who, look_at(who, partial(open_refused, ticket=self.ticket)))
             await self.send(text_data=json.dumps({"opened": {"window": NUMBERS.open_window_bytes}}))
             self.carrying = asyncio.create_task(self._carry(streams))
             kept = held.pop_all()
@@ -78,16 +81,21 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
         return ticket_read(self.scope["url_route"]["kwargs"]["ticket"])
 
     async def _connected(self) -> Streams:
-        if OUTSIDE.connections is None:
-            raise Refusal("open_unavailable", "this process cannot connect to allocations", status=503)
         protocol = Unconnected()
         try:
-            transport, _ = await OUTSIDE.connections.open(
-                self.ticket.allocation, self.ticket.port, lambda: protocol
-            )
+            transport, _ = await self.reach(lambda: protocol)
         except Unopened as fault:
             raise Refusal(fault.code, fault.detail, status=409) from fault
         return protocol.streams(transport)
+
+    async def reach(self, factory: Factory) -> Connected:
+        """Connect to the instance that serves now. All connections of a ticket go to the same copy."""
+        ticket = self.ticket
+        rows = Allocation.objects.filter(pk=ticket.allocation).values_list("deployment_id", "name")
+        deployment, name = await database_sync_to_async(rows.get)()
+        port = service_port(deployment, ticket.service or name, ticket.port)
+        way = Way(port, preferred=name, visit=ticket.allocation)
+        return await way.open(lambda copy: connect_to(copy.key, ticket.port, factory))
 
     async def _carry(self, allocation: Streams) -> None:
         """Copy between the socket and the allocation until the connection ends."""
@@ -101,11 +109,6 @@ class PortConsumer(Watched, AsyncWebsocketConsumer):  # type: ignore[misc]
     async def receive(self, text_data: str | None = None, bytes_data: bytes | None = None) -> None:
         """Keep a message for the connection. Its window limits how much can wait."""
         self.messages.put_nowait(bytes_data if bytes_data is not None else text_data)
-
-    def _refused(self, identity: Identity) -> Refusal | None:
-        """Return why the right has ended. An allocation that ends closes its connections itself."""
-        refusal = open_refused(identity, self.ticket)
-        return None if refusal is None or refusal.code == "allocation_not_running" else refusal
 
     def stop(self) -> None:
         """End the connection to the allocation."""
@@ -161,6 +164,10 @@ class SitePortConsumer(PortConsumer):
         if found[: len(SCHEME)].lower() != SCHEME:
             raise Refusal("ticket_spent", "there is no ticket", status=403)
         return ticket_read(found[len(SCHEME) :].decode("latin-1").strip())
+
+    async def reach(self, factory: Factory) -> Connected:
+        """Connect to the instance of the ticket. The other site has chosen it."""
+        return await connect_to(self.ticket.allocation, self.ticket.port, factory)
 
     async def holder(self) -> Holder:
         """Return the site, and its person who has the job."""

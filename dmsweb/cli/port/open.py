@@ -67,11 +67,14 @@ def _show(session: Session, address: str, *, browser: bool, until: str = "") -> 
 def _port(session: Session, deployment: str, allocation: str) -> int:
     """Return the only port that the allocation names. Raises Refusal if there are several or none."""
     rows: list[dict[str, Any]] = session.call(INFO, {"ID": deployment})["Allocations"]
+    services = [(row.get("service") or row["name"].partition(".")[2], row) for row in rows]
     chosen = [
-        row for row in rows if not allocation or allocation in (row["name"], row["name"].partition(".")[2])
+        (service, row)
+        for service, row in services
+        if not allocation or allocation.rpartition(".")[2] in (service, row["name"].partition(".")[2])
     ]
-    found = [(row["name"], port) for row in chosen for port in row["exposed"]]
-    if len(found) == 1 and (allocation or len(rows) == 1):
+    found = list(dict.fromkeys((service, port) for service, row in chosen for port in row["exposed"]))
+    if len(found) == 1 and (allocation or len(dict(services)) == 1):
         return int(found[0][1])
     if not found:
         raise Refusal(

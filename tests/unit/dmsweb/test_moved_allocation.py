@@ -19,7 +19,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.logs.frames import TEXT
 from deployments.metrics import of_deployments
 from deployments.models import Allocation, AllocationTombstone, Deployment, Version
-from deployments.open.services import Ticket, open_refused, ticket_now
+from deployments.open.routes import route_of
+from deployments.open.services import Ticket, open_refused
 from deployments.outside import OUTSIDE
 from deployments.removal import take_away
 from dmsweb.cli.common.session import Session
@@ -191,8 +192,8 @@ def test_the_log_of_an_attempt_comes_from_the_machine_that_made_it(moved: Moved,
 
 def test_a_ticket_for_a_port_outlasts_the_move(moved: Moved) -> None:
     bob = moved.people.identity("bob")
-    ticket = ticket_now(Ticket(bob.pk, moved.old.pk, 80, site=False))
-    assert (ticket.allocation, open_refused(bob, ticket)) == (moved.new.pk, None)
+    assert open_refused(bob, Ticket(bob.pk, moved.old.pk, 80, site=False)) is None
+    assert [copy.key for copy in route_of(moved.old.deployment_id, "web").copies] == [moved.new.pk]
 
 
 def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: Any) -> None:
