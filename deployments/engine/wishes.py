@@ -57,18 +57,29 @@ def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> 
         return
     with _wishing(allocation) as (deployment, row):
         _refuse_ended(deployment, row)
-        if row.status == Status.PENDING and not row.node.site:
-            Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
-            wake(START, row.pk, queue=node_queue(row.node_id))
-        else:
-            instances.again(deployment, row, f"asked for by {name}", timezone.now())
-        record(
-            deployment,
-            EventKind.ALLOCATION,
-            f"{name} asked to restart {row}"[:160],
-            allocation=row,
-            actor=actor,
-        )
+        _restart(deployment, row, actor, name)
+
+
+def allocations_restart_ask(allocations: Sequence[Allocation], *, actor: str, name: str) -> None:
+    """Ask for the next attempts of allocations of an unfinished deployment, also of those that have ended.
+
+    They are one group on each site: they stop against the order of `depends_on`, and then start in it.
+    """
+    with _wishing(allocations[0]) as (deployment, _):
+        rows = deployment.allocations.filter(pk__in=[one.pk for one in allocations])
+        for row in rows.exclude(desired=Desired.RETIRE).select_related("node"):
+            _restart(deployment, row, actor, name)
+
+
+def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> None:
+    if row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
+        Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
+        wake(START, row.pk, queue=node_queue(row.node_id))
+    elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have their first attempt before them
+        instances.again(deployment, row, f"asked for by {name}", timezone.now())
+    record(
+        deployment, EventKind.ALLOCATION, f"{name} asked to restart {row}"[:160], allocation=row, actor=actor
+    )
 
 
 def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> None:

@@ -33,6 +33,8 @@ PROTOCOLS = ("tcp", "udp")
 SHARED_NETWORK = "service:"
 NO_NETWORK = "none"
 HOST_NETWORK = "host"
+# The key in `metadata` with the names of the volumes that are not deleted with the deployment.
+EXTERNAL_VOLUMES = "external_volumes"
 # Whether a new instance starts beside the one that it replaces, or after its end.
 START_FIRST, STOP_FIRST = "start-first", "stop-first"
 ORDERS = (START_FIRST, STOP_FIRST)

@@ -13,6 +13,7 @@ from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
+from deployments.ensemble.model import EXTERNAL_VOLUMES
 from deployments.ensemble.parse import parse
 from deployments.ensemble.problems import MAX_PROBLEMS, Mark, Problem, Report, TooMuch, join
 from deployments.ensemble.text.load import load
@@ -42,6 +43,8 @@ ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
 NETWORK_SILENT = frozenset({"attachable", "enable_ipv4", "labels", "name"})
 PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 HEAD = "# Translated from a compose file"
+# Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
+OF_SERVICE = "service:"
 _PROJECT = re.compile(r"[^a-z0-9_-]+")
 
 
@@ -154,6 +157,8 @@ def _translated(
     made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
     if notes.errors:
         return _refused(notes, notes.errors)
+    if sources.external:
+        made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
     return _proved(made, notes)
 
 
@@ -268,7 +273,8 @@ def _wanted(services: dict[str, Mapping], profiles: frozenset[str]) -> set[str]:
     waiting = [
         name
         for name, node in services.items()
-        if not (own := _texts(node.items.get("profiles"))) or own & profiles or "*" in profiles
+        if not (own := _texts(node.items.get("profiles")))
+        or not profiles.isdisjoint((*own, "*", f"{OF_SERVICE}{name}"))
     ]
     found: set[str] = set()
     while waiting:

@@ -42,6 +42,7 @@ class Sources:
     declared: dict[str, str] = field(default_factory=dict)
     marks: dict[str, Mark] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
+    external: list[str] = field(default_factory=list)
     _given: dict[str, str] = field(default_factory=dict)
     _taken: set[str] = field(default_factory=set)
 
@@ -94,6 +95,7 @@ class Sources:
             self.declared[name] = self._exactly(said)
         if one.true("external"):
             self.declared[name] = self._exactly(one.text("name") or name)
+            self.external.append(self.declared[name])
             one.lost(
                 "external", "what an external volume holds; on a node it begins empty in the owner's folder"
             )

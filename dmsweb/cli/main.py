@@ -69,14 +69,17 @@ VERBS: dict[str, tuple[str, str]] = {
         "Show what this machine offers; --name, --price and --location set it.",
     ),
     "allow": ("dmsweb.cli.node.allow:allow", "Allow workloads special permissions, and say for whom."),
-    "validate": ("dmsweb.cli.deployment.validate:validate", "Check an ensemble; needs no running site."),
+    "validate": (
+        "dmsweb.cli.deployment.validate:validate",
+        "Check an ensemble or a compose file; needs no running site.",
+    ),
     "translate": (
         "dmsweb.cli.deployment.translate:translate_",
         "Convert a compose file to an ensemble; needs no running site.",
     ),
     "plan": ("dmsweb.cli.deployment.plan:plan", "Show where an ensemble would run now, or why it cannot."),
     "run": (
-        "dmsweb.cli.deployment.run:run",
+        "dmsweb.cli.run.run:run",
         "Run one command, show its log and return its exit code.",
     ),
     "deploy": ("dmsweb.cli.deployment.deploy:deploy", "Deploy an ensemble."),
@@ -86,8 +89,9 @@ VERBS: dict[str, tuple[str, str]] = {
         "Set the price above which you are asked before something is deployed.",
     ),
     "get": ("dmsweb.cli.deployment.lists:get", "List deployments, allocations, nodes, bids or events."),
+    "ps": ("dmsweb.cli.deployment.services:ps", "List the services of a deployment."),
     "show": ("dmsweb.cli.deployment.show:show", "Show everything about one deployment."),
-    "logs": ("dmsweb.cli.deployment.logs:logs", "Print the log of an allocation."),
+    "logs": ("dmsweb.cli.log.logs:logs", "Print the logs of a deployment's services."),
     "exec": ("dmsweb.cli.deployment.execute:execute", "Run a command inside a running allocation."),
     "cp": ("dmsweb.cli.files.copy:copy", "Copy files from or to an allocation."),
     "open": ("dmsweb.cli.port.open:open_", "Open a service in the browser."),
@@ -104,10 +108,13 @@ VERBS: dict[str, tuple[str, str]] = {
     "top": ("dmsweb.cli.node.top:top", "Show who uses and holds which resources."),
     "cancel": ("dmsweb.cli.deployment.control:cancel", "End a deployment in any phase."),
     "shutdown": ("dmsweb.cli.deployment.control:shutdown", "Stop a deployment; its logs and timeline stay."),
-    "restart": ("dmsweb.cli.deployment.control:restart", "Restart an allocation, or start it again."),
-    "stop": ("dmsweb.cli.deployment.control:stop", "Stop a deployment, or one allocation of it."),
+    "restart": ("dmsweb.cli.deployment.control:restart", "Restart a deployment, or some of its services."),
+    "stop": ("dmsweb.cli.deployment.control:stop", "Stop a deployment, or some of its services."),
     "start": ("dmsweb.cli.deployment.control:start", "Start a stopped or failed deployment again."),
-    "delete": ("dmsweb.cli.deployment.control:delete", "Delete a deployment that has ended."),
+    "delete": (
+        "dmsweb.cli.deployment.control:delete",
+        "Delete a deployment; --stop --volumes leaves nothing.",
+    ),
     "prune": (
         "dmsweb.cli.deployment.control:prune",
         "Delete all ended deployments, or those ended before a time.",
@@ -173,7 +180,7 @@ SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
     "Deploy": "run deploy plan ask-above validate translate vm",
     "Change": "apply",
-    "Look": "get show logs stats top queue",
+    "Look": "get ps show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
     "Use what runs": "exec cp open publish forward",
     "Keep": "volume image secret registry template",
@@ -185,7 +192,7 @@ SECTIONS = {
 
 # People know these words from container engines and clusters.
 WORDS_OF_OTHER_TOOLS = {
-    **dict.fromkeys(("ps", "ls", "list", "deployments"), "get deployments"),
+    **dict.fromkeys(("ls", "list", "deployments"), "get deployments"),
     **dict.fromkeys(("nodes", "node", "machines"), "get nodes"),
     **dict.fromkeys(("create", "submit"), "deploy"),
     **dict.fromkeys(("rm", "remove"), "delete"),

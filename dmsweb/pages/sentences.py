@@ -78,6 +78,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/price/limit": "choose above which price to be asked",
     "/dms/node/deployment/prune": "delete ended deployments",
     "/dms/node/deployment/publish": "choose who may open [port {Port} of ]{EnsembleID:deployment}",
+    "/dms/node/deployment/run": "run a command as {Service}[ of {ID:deployment}]",
     "/dms/node/deployment/secret/delete": "delete the secret {Name}[ of {Team}]",
     "/dms/node/deployment/secret/set": "store the secret {Name}[ of {Team}]",
     "/dms/node/deployment/share": Either(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from pathlib import Path
 
@@ -79,3 +80,38 @@ def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_hom
         lambda: len(list(there.home.glob("work/volumes/*/diary_*"))) == 1, what="the deletion", timeout_s=90
     )
     assert not dora.volumes() and len(emil.volumes()) == 1
+
+
+def test_a_one_off_runs_at_the_provider_and_its_deployment_goes_with_its_volumes(
+    idle: Bed, tmp_path: Path
+) -> None:
+    here, there, _ = idle.sites
+    fay = Person.added(here, "fay", tmp_path)
+    path = Path(fay.ensemble("ledger", there))
+    tree = json.loads(path.read_text())
+    tree["allocations"]["write"]["type"] = "service"
+    tree["allocations"]["write"]["execution"]["cmd"][-1] += "; httpd -f -p 5000 -h /data"
+    path.write_text(json.dumps(tree))
+    fay.cli("deploy", "-f", str(path), "--name", "books", "--wait")
+    script = "echo once >> /data/notes; wget -qO- http://write:5000/notes; exit 3"
+    done = here.cli(
+        "--url",
+        here.url,
+        "--token",
+        fay.token,
+        "run",
+        "--deployment",
+        "books",
+        "--service",
+        "write",
+        "--",
+        "sh",
+        "-c",
+        script,
+        check=False,
+    )
+    assert (done.returncode, done.stdout) == (3, "fay\nonce\n"), done.stderr
+    said = fay.cli("delete", "books", "--stop", "--volumes").stdout
+    assert "the volume ledger" in said and "stays:" not in said
+    wait_for(lambda: not list(there.home.glob("work/volumes/*/ledger.*")), what="the deletion", timeout_s=90)
+    assert not fay.volumes()

@@ -14,9 +14,10 @@ from deployments.allocation.services.lifecycle import (
     renew,
 )
 from deployments.ensemble.document import volume_document
+from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.model import AllocationSpec
 from deployments.image.kept import image_ran, image_to_run
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.rules.confinement import violations
 from deployments.version.selectors import ensemble_in
 from node.allowance.services import allowed_to, way_to
@@ -91,6 +92,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
         deployment_id=allocation.deployment_id,
+        network_of=_joined(allocation, spec),
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
         owner_did=allocation.keeper,
@@ -119,6 +121,17 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         progress=progress,
         cancelled=cancelled,
     )
+
+
+def _joined(allocation: Allocation, spec: AllocationSpec) -> str:
+    """Return the deployment whose network the allocation joins. It must be one of the same person."""
+    other = str(spec.execution.params.get(DEPLOYMENT_NETWORK) or "")
+    own = Deployment.objects.filter(owner=allocation.owner_id, person=allocation.deployment.person)
+    if other and not own.filter(pk=other).exists():
+        raise ExecutorError(
+            Cause.CONFINEMENT, f"its owner has no deployment {other[:8]} here, whose network it joins"
+        )
+    return other
 
 
 def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:

@@ -117,6 +117,8 @@ class ExecutionRequest:
     execution_id: str
     allocation_id: str
     deployment_id: str
+    # Another deployment of the same owner, whose network it joins.
+    network_of: str = ""
     attempt: int
     node_did: str
     # For a job of another site, the site's DID with the key of its person: see `node.volume.people.keeper`.

@@ -13,6 +13,7 @@ from deployments.ensemble.document import allocation_document, node_document, re
 from deployments.ensemble.effects import UNMOUNTED, unmounted
 from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
+from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.machine import KVM, UEFI
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.model import IMAGE, KEEP, LIMIT, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
@@ -66,7 +67,7 @@ LATER_FEATURES: Final = MappingProxyType(
         ),
         "0.2.0",
     )
-    | {UEFI: "0.3.0"}
+    | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0"}
 )
 
 
@@ -289,7 +290,7 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
     if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
         yield PORT_PROTOCOLS
     for item in allocations:
-        yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI} & item.execution.params.keys()
+        yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI, DEPLOYMENT_NETWORK} & item.execution.params.keys()
         if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
             yield CONTAINER_OPTIONS
         if bundles_of(item.execution.params):

@@ -21,6 +21,8 @@ from deployments.ensemble.problems import join
 from deployments.ensemble.text.placeholders import SECRET as PLACEHOLDER_OF_SECRET
 from deployments.ensemble.text.tree import SECRETS, Mapping, Scalar, Sequence, Tree, plain
 
+DEPLOYMENT_NETWORK = "deployment_network"
+_ID = re.compile("[0-9a-f]{64}")
 _CMD = 'write `cmd: ["sh", "-c", "..."]`'
 _PASSED = "passed to the executor unchecked"
 _MEANT = {
@@ -64,6 +66,10 @@ _DOCKER: fragments.Schema = {
     "restart_policy": fragments.one_of(_RESTART_POLICIES, "docker's own"),
     "pull_policy": fragments.one_of(PULL_POLICIES, "docker: when the registry is asked", "missing"),
     "registry_login": fragments.members(LOGIN, "docker: for an image that is not public"),
+    DEPLOYMENT_NETWORK: fragments.text(
+        "docker: the id of another deployment of its owner, whose network on the same node it joins",
+        _ID.pattern,
+    ),
     "secret_environment": fragments.items(
         _PAIR, "docker: entries of `environment` with ${secret:NAME}, as the site stores them"
     ),
@@ -196,6 +202,12 @@ def _docker(execution: Fields) -> dict[str, Any]:
         params["registry_login"] = _login(login) | ({"registry": registry} if registry else {})
     if secret := _secret_environment(execution):
         params["secret_environment"] = secret
+    if other := execution.text(DEPLOYMENT_NETWORK):
+        if not _ID.fullmatch(other):
+            execution.error(
+                DEPLOYMENT_NETWORK, f"{other[:70]!r} is no id of a deployment", "all its 64 characters"
+            )
+        params[DEPLOYMENT_NETWORK] = other
     if added := execution.texts("cap_add"):
         params["cap_add"] = list(added)
     for key in ("network_mode", "pid", "ipc"):

@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import ClassVar
 
 from django.db.models import QuerySet
+from django.db.models.fields.json import KT
 from django.http import HttpResponseBase
 from drf_spectacular.types import OpenApiTypes
 from drf_spectacular.utils import OpenApiParameter, extend_schema, extend_schema_view
@@ -68,6 +69,9 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
     version = serializers.IntegerField(
         source="version.number", read_only=True, help_text="The version of its deployment that it runs."
     )
+    copy_of = serializers.CharField(
+        read_only=True, allow_null=True, default=None, help_text="The service as whose copy it was placed."
+    )
     owner = serializers.CharField(source="owner.did", read_only=True)
     node = serializers.CharField(source="node.name", read_only=True)
     deployment_id = serializers.CharField(read_only=True)
@@ -124,6 +128,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "site_name",
             "ensemble_node",
             "name",
+            "copy_of",
             "type",
             "executor",
             "level",
@@ -239,7 +244,7 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
 
     def get_queryset(self) -> QuerySet[Allocation]:
         rows = allocations_visible_to(identity_of(self.request)).select_related("owner", "node", "deployment")
-        rows = with_version(rows).annotate(kept_bytes=kept_size())
+        rows = with_version(rows).annotate(kept_bytes=kept_size(), copy_of=KT("spec__copy_of"))
         if self.action != "list":
             return rows
         asked = AllocationListSerializer(data=self.request.query_params)

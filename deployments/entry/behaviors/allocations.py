@@ -14,7 +14,12 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments.allocation.rules.usage import refuse_too_many, step_for
 from deployments.allocation.selectors import current, histories, silent_places
-from deployments.engine.wishes import allocation_restart_ask, allocation_stop_ask
+from deployments.engine.wishes import (
+    allocation_restart_ask,
+    allocation_stop_ask,
+    allocations_restart_ask,
+    deployment_start,
+)
 from deployments.messages import SILENT_SAYS
 from deployments.models import Allocation
 from deployments.rules import states
@@ -68,17 +73,48 @@ class AllocationControlResponse(Message):
     error: str = Field("", alias="Error")
 
 
+class AllocationRestartRequest(AllocationControlRequest):
+    """An allocation, several, or all of a deployment."""
+
+    allocation_names: list[str] = Field(
+        default_factory=list, alias="AllocationNames", max_length=1000, description="Restart these together."
+    )
+    all: bool = Field(False, alias="All", description="Restart all, also those that have ended.")
+
+
+class AllocationRestartResponse(AllocationControlResponse):
+    """`AllocationID` is the first of those that restart."""
+
+    restarted: list[str] | None = Field(
+        None, alias="Restarted", description="With AllocationNames or All: their names, as they start."
+    )
+
+
 @behavior(
     "/dms/node/allocation/restart",
-    request=AllocationControlRequest,
-    response=AllocationControlResponse,
+    request=AllocationRestartRequest,
+    response=AllocationRestartResponse,
     changes=True,
 )
-def allocation_restart(call: Call, request: AllocationControlRequest) -> AllocationControlResponse:
-    """Restart an allocation of a running deployment. It keeps its resources and ports."""
-    found = _find(call, request)
-    allocation_restart_ask(found, actor=call.invoker.did, name=call.invoker.name)
-    return _accepted(found)
+def allocation_restart(call: Call, request: AllocationRestartRequest) -> AllocationRestartResponse:
+    """Restart allocations, in the order of `depends_on`. They keep their resources and ports."""
+    actor, name = call.invoker.did, call.invoker.name
+    if not (request.all or request.allocation_names):
+        found = _find(call, request)
+        allocation_restart_ask(found, actor=actor, name=name)
+        return AllocationRestartResponse(**_accepted(found).model_dump())
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    names = [] if request.all else filter(None, (request.allocation_name, *request.allocation_names))
+    named = {allocation_of(deployment, one) for one in names}
+    rows = sorted(named or deployment.allocations.all(), key=lambda row: (row.level, row.name))
+    rows = rows or [allocation_of(deployment, "")]  # which says that it was not placed
+    if deployment.status in states.TERMINAL:
+        deployment_start(deployment.pk, [row.pk for row in rows], actor=actor, name=name, now=call.now)
+    else:
+        allocations_restart_ask(rows, actor=actor, name=name)
+    return AllocationRestartResponse(
+        allocation_id=rows[0].public_id, restarted=list(map(str, rows)), unreached=silent_places(rows) or None
+    )
 
 
 @behavior(

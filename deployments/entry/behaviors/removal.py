@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from django.db import transaction
 from pydantic import AliasChoices, Field
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
+from capabilities.services import authorize
 from deployments.models import Deployment
 from deployments.removal import deployments_delete
 from deployments.rules import states
+from deployments.run.rules import RUN_OF
 from deployments.selectors import (
     deployment_get,
     visible_to,
 )
+from deployments.volume.leftovers import DELETE, leftover_delete, leftovers_of
 from deployments.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -25,6 +29,21 @@ class DeleteRequest(Message):
     """A deployment, by id or name. The original calls the member `orchestrator_id`."""
 
     id: str = Field(alias="ID", validation_alias=AliasChoices("ID", "orchestrator_id"))
+    with_volumes: bool = Field(
+        False,
+        alias="WithVolumes",
+        description="Also delete its volumes, unless they are external or others use them, and its ended one-offs.",
+    )
+    dry_run: bool = Field(False, alias="DryRun", description="Only say what would go, even while it runs.")
+
+
+class VolumeLeft(Message):
+    """A volume of the deployment."""
+
+    name: str = Field(alias="Name")
+    node: str = Field(alias="Node")
+    used_bytes: int = Field(alias="UsedBytes")
+    spared: str = Field(alias="Spared", description="Why it stays; empty if it is deleted.")
 
 
 class DeleteResponse(Message):
@@ -35,6 +54,10 @@ class DeleteResponse(Message):
     volumes: list[str] = Field(
         default_factory=list, alias="Volumes", description="The unnamed volumes that go with it."
     )
+    its_volumes: list[VolumeLeft] | None = Field(
+        None, alias="ItsVolumes", description="With WithVolumes: all its volumes, in place of Volumes."
+    )
+    one_offs: list[str] | None = Field(None, alias="OneOffs", description="The ids of those that go with it.")
     error: str = Field("", alias="Error")
 
 
@@ -73,16 +96,53 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    volumes = going_with(Deployment.objects.filter(pk=deployment.pk))
-    if not deployments_delete([deployment.pk], actor=call.invoker.did):
-        deployment.refresh_from_db(fields=["status"])
+    one_offs, left = [], []
+    if request.with_volumes:
+        _demand_volumes(call)
+        ended = visible_to(call.invoker).filter(owner=deployment.owner, status__in=states.TERMINAL)
+        one_offs = list(ended.filter(**{f"metadata__{RUN_OF}": deployment.pk}).values_list("pk", flat=True))
+        left = leftovers_of(deployment, [deployment.pk, *one_offs], call.invoker)
+    volumes = [] if request.with_volumes else going_with(Deployment.objects.filter(pk=deployment.pk))
+    if not request.dry_run:
+        with transaction.atomic():
+            _demand_ended(deployment)
+            left = [leftover_delete(one, call.invoker) for one in left]
+            deployments_delete([deployment.pk, *one_offs], actor=call.invoker.did)
+    told = [
+        VolumeLeft(
+            name=one.volume.name,
+            node=one.volume.node.name,
+            used_bytes=one.volume.used_bytes,
+            spared=one.spared,
+        )
+        for one in left
+    ]
+    return DeleteResponse(
+        ok=True,
+        id=deployment.pk,
+        volumes=volumes,
+        its_volumes=told if request.with_volumes else None,
+        one_offs=one_offs or None,
+    )
+
+
+def _demand_volumes(call: Call) -> None:
+    if not (decision := authorize(call.invoker, DELETE)).allowed:
+        detail = f"{call.invoker} may not invoke {DELETE}: {decision.why}"
+        raise Refusal("not_authorized", detail, status=403, hint="leave its volumes", capability=DELETE)
+
+
+def _demand_ended(deployment: Deployment) -> None:
+    """Lock a deployment, so that nobody starts it again. Raise Refusal unless it has ended."""
+    rows = Deployment.objects.select_for_update(no_key=True).filter(pk=deployment.pk)
+    status = rows.values_list("status", flat=True).first()
+    if status is not None and status not in states.TERMINAL:
         raise Refusal(
             "deployment_not_ended",
-            f"{deployment.name} is {deployment.status}: only a Completed or Failed deployment can be deleted",
+            f"{deployment.name} is {status}: only a Completed or Failed deployment can be deleted",
             status=409,
             hint=f"{DMS} shutdown {deployment.pk[:8]} ends it",
         )
-    return DeleteResponse(ok=True, id=deployment.pk, volumes=volumes)
 
 
 @behavior("/dms/node/deployment/prune", request=PruneRequest, response=PruneResponse, changes=True)

@@ -8,14 +8,18 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import deployment_argument, meant, meant_with_services
+from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
 from dmsweb.cli.deployment.waiting import TERMINAL, rest, tell_end
+from node.machine.rules.quantities import show_bytes
 
-UNENDED = frozenset({"pending", "running", "standby"})
+DELETE = "/dms/node/deployment/delete"
 _wait = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout = click.option(
     "--timeout", type=Seconds(0), default=120.0, help="With --wait: seconds to wait; then exit code 3."
@@ -42,24 +46,27 @@ def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> Non
 
 def _stop(session: Session, deployment: str, wait: bool, timeout: float) -> None:
     answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment})
-    began = time.monotonic()
-    limit = began + timeout
-    while wait:
-        found = session.call("/dms/node/deployment/status", {"ID": deployment})
-        status = found["Status"]
-        if status in TERMINAL:
-            answer |= {name: found[name] for name in ("Outcome", "Unreached") if name in found}
-            break
-        if time.monotonic() > limit:
-            session.show(answer, lambda out: None)
-            session.output.log(
-                f"still {status} after {timeout:g} s; the shutdown continues: {DMS} show {deployment}"
-            )
-            session.exit(EXIT_TIMED_OUT)
-        rest(began)
+    if wait:
+        _await_end(session, deployment, timeout, answer)
     session.show(answer, lambda out: out.line(_ended_line(answer) if wait else "stopping"))
     if answer.get("Unreached"):
         session.exit(EXIT_UNKNOWN)
+
+
+def _await_end(session: Session, deployment: str, timeout: float, answer: dict[str, Any]) -> None:
+    """Wait until a deployment has ended, and add its outcome to `answer`."""
+    began = time.monotonic()
+    while (found := session.call("/dms/node/deployment/status", {"ID": deployment}))[
+        "Status"
+    ] not in TERMINAL:
+        if time.monotonic() > began + timeout:
+            session.show(answer, lambda out: None)
+            session.output.log(
+                f"still {found['Status']} after {timeout:g} s; the shutdown continues: {DMS} show {deployment}"
+            )
+            session.exit(EXIT_TIMED_OUT)
+        rest(began)
+    answer |= {name: found[name] for name in ("Outcome", "Unreached") if name in found}
 
 
 def _ended_line(answer: dict[str, Any]) -> str:
@@ -79,14 +86,46 @@ def _ended_line(answer: dict[str, Any]) -> str:
     help="Delete a deployment that has ended, with its logs, timeline and kept containers. "
     "The last one of its name takes its unnamed volumes along.",
 )
-@click.argument("deployment", shell_complete=deployment_names)
-def delete(session: Session, deployment: str) -> None:
+@deployment_argument
+@click.option("--stop", "stops", is_flag=True, help="Stop it first, if it has not ended.")
+@click.option(
+    "--volumes",
+    "-v",
+    is_flag=True,
+    help="Also delete its volumes with their files. External ones stay, and those that other deployments use.",
+)
+@click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
+@click.option(
+    "--timeout", type=Seconds(0), default=120.0, help="With --stop: seconds to wait; then exit code 3."
+)
+def delete(
+    session: Session, deployment: str, stops: bool, volumes: bool, dry_run: bool, timeout: float
+) -> None:
     """Invoke /dms/node/deployment/delete."""
-    answer = session.call("/dms/node/deployment/delete", {"ID": deployment})
+    deployment = meant(session, deployment)
+    payload: dict[str, Any] = {"ID": deployment} | ({"WithVolumes": True} if volumes else {})
+    if stops and not dry_run:
+        # Nothing is stopped for somebody who may not delete it.
+        payload["ID"] = key = session.call(DELETE, payload | {"DryRun": True})["ID"]
+        try:
+            stopping = session.call("/dms/node/deployment/shutdown", {"ID": deployment})
+        except Refusal as refusal:
+            if refusal.code != "deployment_not_running":
+                raise
+        else:
+            session.output.log(f"stopping {deployment}")
+            _await_end(session, key, timeout, stopping)
+    answer = session.call(DELETE, payload | ({"DryRun": True} if dry_run else {}))
+    verb_form = "would be" if dry_run else "is"
 
     def people(out: Output) -> None:
-        out.line(f"{answer['ID']} is deleted; a short record of each allocation stays")
-        _volumes_along(out, answer, "is")
+        out.line(f"{answer['ID']} {verb_form} deleted; a short record of each allocation stays")
+        for key in answer.get("OneOffs") or ():
+            out.line(f"its one-off {key[:8]} {verb_form} deleted")
+        _volumes_along(out, answer, verb_form)
+        for one in answer.get("ItsVolumes") or ():
+            fate = f"stays: {one['Spared']}" if one["Spared"] else f"{verb_form} deleted with its files"
+            out.line(f"the volume {one['Name']} on {one['Node']} ({show_bytes(one['UsedBytes'])}) {fate}")
 
     session.show(answer, people)
 
@@ -126,14 +165,46 @@ def prune(session: Session, before: str, everything: bool, all_owners: bool, dry
     session.show(answer, people)
 
 
-@verb("restart", help="Restart an allocation, or start it again if it has ended.")
-@click.argument("deployment", shell_complete=deployment_names)
-@click.argument("allocation", default="")
-def restart(session: Session, deployment: str, allocation: str) -> None:
+@verb(
+    "restart",
+    help="Restart all services of a deployment in the order of depends_on, or some. Ended ones start again.",
+)
+@deployment_and_services
+@click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
+@_timeout
+def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
     """Invoke /dms/node/allocation/restart."""
-    payload = {"ID": deployment, "AllocationName": allocation}
+    deployment, services = meant_with_services(session, words)
+    names = copies_of(session, deployment, services)
+    payload: dict[str, Any] = {"ID": deployment}
+    if len(names) > 1:
+        payload["AllocationNames"] = names
+    elif names or _has_one(session, deployment):
+        payload["AllocationName"] = "".join(names)
+    else:
+        payload["All"] = True
+    told = _events(session, session.deployment(deployment)["id"]) if wait else 0
     answer = session.call("/dms/node/allocation/restart", payload)
-    session.show(answer, lambda out: out.line(f"{answer['AllocationID']} {_asked(answer, 'restarted')}"))
+    said = [
+        f"{name} {_asked(answer, 'restarted')}"
+        for name in answer.get("Restarted") or [answer["AllocationID"]]
+    ]
+    if wait:
+        tell_end(session, answer["AllocationID"].partition("_")[0], timeout, {}, told)
+    else:
+        session.show(answer, lambda out: out.line("\n".join(said)))
+
+
+def _has_one(session: Session, deployment: str) -> bool:
+    """Return whether a deployment has one allocation, which sites of earlier releases can restart, too."""
+    try:
+        return len(instances(session, session.deployment(deployment)["id"])) == 1
+    except Refusal:
+        return False
+
+
+def _events(session: Session, deployment_id: str) -> int:
+    return int(session.get(f"/deployments/{deployment_id}/events/", limit=1)["total"])
 
 
 def _asked(answer: dict[str, Any], done: str) -> str:
@@ -143,43 +214,57 @@ def _asked(answer: dict[str, Any], done: str) -> str:
     return f"is being {done}"
 
 
-@verb("stop", help="Stop a deployment, or one allocation of it; `start` starts it again.")
-@click.argument("deployment", shell_complete=deployment_names)
-@click.argument("allocation", default="")
+@verb("stop", help="Stop a deployment, or some of its services; `start` starts it again.")
+@deployment_and_services
 @_wait
 @_timeout
-def stop(session: Session, deployment: str, allocation: str, wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/deployment/shutdown, or /dms/node/allocation/stop for one allocation."""
-    if not allocation:
+def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
+    """Invoke /dms/node/deployment/shutdown, or /dms/node/allocation/stop for each allocation."""
+    deployment, services = meant_with_services(session, words)
+    if not services:
         _stop(session, deployment, wait, timeout)
         return
-    payload = {"ID": deployment, "AllocationName": allocation}
-    answer = session.call("/dms/node/allocation/stop", payload)
-    key, began = answer["AllocationID"], time.monotonic()
-    while wait and (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
-        if time.monotonic() > began + timeout:
-            session.show(answer, lambda out: None)
-            session.output.log(f"still {status} after {timeout:g} s; {key} {_asked(answer, 'stopped')}")
-            session.exit(EXIT_TIMED_OUT)
-        rest(began)
-    if wait:
+    answers = _stop_each(session, deployment, copies_of(session, deployment, services))
+    keys, began = [one["AllocationID"] for one in answers], time.monotonic()
+    answer = answers[0] | ({"AllocationIDs": keys} if len(keys) > 1 else {})
+    for key in keys if wait else ():
+        while (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
+            if time.monotonic() > began + timeout:
+                session.show(answer, lambda out: None)
+                session.output.log(f"still {status} after {timeout:g} s; {key} {_asked(answer, 'stopped')}")
+                session.exit(EXIT_TIMED_OUT)
+            rest(began)
         answer.pop("Unreached", None)
-    session.show(answer, lambda out: out.line(f"{key} {'has ended' if wait else _asked(answer, 'stopped')}"))
+    said = [f"{one['AllocationID']} {'has ended' if wait else _asked(one, 'stopped')}" for one in answers]
+    session.show(answer, lambda out: out.line("\n".join(said)))
 
 
-@verb("start", help="Start a stopped or failed deployment again, or only some of its allocations.")
-@click.argument("deployment", default="", shell_complete=deployment_names)
-@click.argument("allocations", nargs=-1)
+def _stop_each(session: Session, deployment: str, names: list[str]) -> list[dict[str, Any]]:
+    """Stop those of the allocations that run. Raises Refusal if none does."""
+    answers = []
+    for name in names:
+        try:
+            answers.append(
+                session.call("/dms/node/allocation/stop", {"ID": deployment, "AllocationName": name})
+            )
+        except Refusal as refusal:
+            if refusal.code != "allocation_not_running" or (name == names[-1] and not answers):
+                raise
+    return answers
+
+
+@verb("start", help="Start a stopped or failed deployment again, or only some of its services.")
+@deployment_and_services
 @click.option("--wait", is_flag=True, help="Wait until all its services are up, or it has ended.")
 @_timeout
 @agreed
-def start(
-    session: Session, deployment: str, allocations: tuple[str, ...], wait: bool, timeout: float, yes: bool
-) -> None:
+def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, yes: bool) -> None:
     """Invoke /dms/node/deployment/start."""
-    if not deployment:
-        raise click.UsageError(f"name the deployment to start; {DMS} up starts the site")
-    payload = {"ID": deployment, "AllocationNames": list(allocations)}
+    try:
+        deployment, services = meant_with_services(session, words)
+    except click.UsageError:
+        raise click.UsageError(f"name the deployment to start; {DMS} up starts the site") from None
+    payload = {"ID": deployment, "AllocationNames": copies_of(session, deployment, services)}
     answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
     names = ", ".join(answer["Started"])
     if silent := answer.get("Unreached"):
@@ -191,5 +276,4 @@ def start(
         return
     session.output.log(f"starting {names}" if names else "nothing of it has ended")
     # The steps of its earlier life are not those of this start.
-    told = session.get(f"/deployments/{answer['ID']}/events/", limit=1)["total"]
-    tell_end(session, answer["ID"], timeout, {}, told)
+    tell_end(session, answer["ID"], timeout, {}, _events(session, answer["ID"]))

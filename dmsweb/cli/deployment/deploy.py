@@ -10,9 +10,9 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import tell_placement, tell_public
 from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.deployment.validate import tell_volumes
 from dmsweb.cli.deployment.waiting import tell_end
 from dmsweb.cli.files.luggage import Luggage
 

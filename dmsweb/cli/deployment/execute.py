@@ -11,8 +11,9 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import deployment_argument, meant_with_services
+from dmsweb.cli.deployment.services import copies_of
 
 EXEC = "/dms/node/allocation/exec"
 EXIT_OURS = 125
@@ -40,7 +41,7 @@ class WithCommand(click.Command):
     help=f"Run a command inside a running allocation: {DMS} exec web -- ls /. Without a command, start a shell.",
     cls=WithCommand,
 )
-@click.argument("deployment", shell_complete=deployment_names)
+@deployment_argument
 @click.argument("allocation", default="")
 @click.option(
     "-i",
@@ -80,8 +81,6 @@ def execute(
     use_tty = (bool(tty) or (sys.stdin.isatty() and sys.stdout.isatty())) and not no_tty and not session.json
     window = _window()
     payload: dict[str, Any] = {
-        "EnsembleID": deployment,
-        "AllocationName": allocation,
         "Command": words,
         "TTY": use_tty,
         "Rows": window[0],
@@ -94,6 +93,8 @@ def execute(
     try:
         from dmsweb.cli.deployment.terminal import carry
 
+        deployment, names = meant_with_services(session, (deployment, allocation))
+        payload |= {"EnsembleID": deployment, "AllocationName": _one_of(session, deployment, names)}
         code = carry(session, session.call(EXEC, payload)["Path"], use_tty)
     except Refusal as refusal:
         document = refusal.problem()
@@ -102,6 +103,15 @@ def execute(
         session.output.problem(document)
         code = EXIT_OURS
     session.exit(code)
+
+
+def _one_of(session: Session, deployment: str, names: tuple[str, ...]) -> str:
+    """Return the allocation that the names mean. Of a service with copies, that is the first one that runs."""
+    if len(names) > 1:
+        raise click.UsageError(
+            f"name one service, and write -- before the command: {DMS} exec {names[0]} -- {names[1]}"
+        )
+    return copies_of(session, deployment, names)[0] if names else ""
 
 
 def _window() -> tuple[int, int]:

@@ -13,9 +13,9 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, about, verb
+from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import reasons_table, sentence, tell_placement
 from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.deployment.validate import tell_volumes
 from dmsweb.cli.files.luggage import Luggage
 
 

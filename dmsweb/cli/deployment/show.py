@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
-from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import deployment_argument, meant
 from node.machine.rules.quantities import show_bytes
 
 
@@ -91,10 +91,10 @@ def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
     "show",
     help="Show everything about one deployment, named by its id, the id's first 8 characters, or its name.",
 )
-@click.argument("deployment", shell_complete=deployment_names)
+@deployment_argument
 @click.option("--replaced", is_flag=True, help="Also show the instances that were replaced.")
 def show(session: Session, deployment: str, replaced: bool) -> None:
-    document = everything(session, deployment, replaced=replaced)
+    document = everything(session, meant(session, deployment), replaced=replaced)
 
     def people(out: Output) -> None:
         ended = f" ({document['outcome']})" if document.get("outcome") else ""
@@ -123,9 +123,9 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
                 item.get("standing") or item["status"],
                 # The person who stopped it wants to know that it had no time to end by itself.
                 item["progress"] or (item["detail"] if item["reason"] == "killed" else item["reason"]),
-                _health(item),
+                health_of(item),
                 item["priv_addr"],
-                _ports(item["ports"]),
+                ports_of(item["ports"]),
             ]
             for item in document["allocations"]
         ]
@@ -156,7 +156,7 @@ def everything(session: Session, deployment: str, *, replaced: bool = False) -> 
     return document | {"allocations": allocations, "events": events, "shares": parts}
 
 
-def _health(item: dict[str, Any]) -> str:
+def health_of(item: dict[str, Any]) -> str:
     """Return the health of an allocation, with the last answer of its check unless it is healthy."""
     if item["health"] in ("", "healthy"):
         return str(item["health"])
@@ -194,7 +194,8 @@ def reason_rows(reasons: list[dict[str, Any]]) -> list[list[str]]:
     return rows
 
 
-def _ports(ports: list[dict[str, Any]]) -> str:
+def ports_of(ports: list[dict[str, Any]]) -> str:
+    """Return public ports as `PUBLIC->PRIVATE/PROTOCOL`."""
     from deployments.ensemble.binding import (
         written,
     )  # its package loads the parser, which other verbs do not need

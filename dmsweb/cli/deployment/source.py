@@ -20,9 +20,10 @@ from deployments.ensemble.problems import Problem
 from deployments.rules.names import NAME_MAX, name_of
 from deployments.translate import LEFT_OUT, Outline, Translation, outline, services_of, variables_at
 from deployments.translate.allowed import allowance_of
+from deployments.translate.compose import OF_SERVICE
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.reading import ensemble_text, warned
 from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
-from dmsweb.cli.deployment.validate import ensemble_text, warned
 from dmsweb.cli.files.luggage import Luggage
 from node.allowance.rules import EVERYBODY, covers
 
@@ -39,11 +40,15 @@ DOTENV = ".env"
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """The options with which a person names the files. Without files, those of compose in the folder count."""
+    """The options with which a person names the files. Without files, those of compose in the folder count.
+
+    `service` is included whatever its profile is.
+    """
 
     files: tuple[str, ...]
     profiles: tuple[str, ...] = ()
     env_files: tuple[str, ...] = ()
+    service: str = ""
 
 
 def source_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -79,6 +84,17 @@ def text_of(
 
     `luggage` gets what must be uploaded before the ensemble is deployed.
     """
+    file, found = read_source(session, source, luggage)
+    if isinstance(found, Translation):
+        return _told(session, file, found, strict=strict)
+    text = ensemble_text(file, found, luggage)
+    return text, warned(session, file, text, strict=strict)
+
+
+def read_source(
+    session: Session, source: Source, luggage: Luggage | None
+) -> tuple[str, Translation | bytes | None]:
+    """Return the first file with the translation of compose files, or with the content of an ensemble."""
     variables = _variables(source)
     files = source.files or _found(session, variables)
     if not files:
@@ -90,15 +106,14 @@ def text_of(
     if len(files) == 1 and (content is None or services_of(content) is None):
         if content is not None and (source.profiles or source.env_files):
             raise click.UsageError(f"--profile and --env-file are for compose files; {files[0]} is none")
-        text = ensemble_text(files[0], content, luggage)
-        return text, warned(session, files[0], text, strict=strict)
+        return files[0], content
     profiles = source.profiles or [one.strip() for one in variables.get("COMPOSE_PROFILES", "").split(",")]
     folder = project_of(files[0])
     convert = partial(
         converted,
         files,
         folder,
-        profiles=[one for one in profiles if one],
+        profiles=[one for one in (*profiles, source.service and OF_SERVICE + source.service) if one],
         env_files=_dotenvs(source, folder),
         content=content,
         luggage=luggage,
@@ -110,7 +125,7 @@ def text_of(
         given = _allowed(session)
         different = [one for one in done.not_carried if not covers(given, allowance_of(one))]
         done = replace(done, not_carried=tuple(different))
-    return _told(session, files, done, strict=strict)
+    return files[0], done
 
 
 def outline_here(session: Session) -> Outline | None:
@@ -170,10 +185,9 @@ def _found(session: Session, variables: Mapping[str, str]) -> tuple[str, ...]:
 
 
 def _told(
-    session: Session, files: Sequence[str], done: Translation, *, strict: bool
+    session: Session, name: str, done: Translation, *, strict: bool
 ) -> tuple[str, list[dict[str, str | int]]]:
     """Print what differs from compose, and return the ensemble. Raises Refusal if there is none."""
-    name = files[0]
     if done.text is None:
         raise Refusal(
             "invalid_ensemble",
@@ -184,14 +198,18 @@ def _told(
             ),
             hint=f"{DMS} translate {name} shows every detail",
         )
-    # Compose leaves out services of other profiles, too.
-    differs = [problem for problem in done.not_carried if problem.hint != LEFT_OUT]
+    differs = differences(done)
     for places, message in _grouped(name, differs):
         more = f" (and {len(places) - 1} more)" if len(places) > 1 else ""
         session.output.log(f"{places[0]}: differs: {message}{more}")
     if strict and differs:
         raise Refusal("warnings", f"{name}: {len(differs)} settings differ from compose")
     return done.text, [problem.document() for problem in differs]
+
+
+def differences(done: Translation) -> list[Problem]:
+    """Return what differs from compose, which leaves out the services of other profiles, too."""
+    return [problem for problem in done.not_carried if problem.hint != LEFT_OUT]
 
 
 def _grouped(name: str, problems: Sequence[Problem]) -> list[tuple[list[str], str]]:

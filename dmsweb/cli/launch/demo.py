@@ -125,7 +125,7 @@ def _run(session: Session, executor: str, say: Callable[[str], None]) -> dict[st
     file = EXAMPLES / ("hello.yaml" if executor == "docker" else "hello-process.yaml")
     say(f"deploying {file.relative_to(EXAMPLES.parent)}")
     submitted = time.time()
-    from dmsweb.cli.deployment.validate import (
+    from dmsweb.cli.deployment.reading import (
         ensemble_text,
     )  # loading the parser takes as long as all the rest
 

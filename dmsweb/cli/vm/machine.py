@@ -15,9 +15,9 @@ from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.common.options import Finite
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.cli.deployment.single import Unclear, port
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
+from dmsweb.cli.run.single import Unclear, port
 from dmsweb.cli.vm.image import demand_checksum, image
 
 vm = verbs("vm", help="Start, list and stop virtual machines, and keep images for them.")

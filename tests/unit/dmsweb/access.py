@@ -52,7 +52,7 @@ D: /dms/node/deployment/prune /dms/node/deployment/publish /dms/node/deployment/
 D: /dms/node/allocation/inbox/start
 V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
 V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
-D: /dms/node/deployment/share
+D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
 D: /dms/node/deployment/start /dms/node/deployment/team /dms/node/vm/start/custom /dms/node/vm/stop

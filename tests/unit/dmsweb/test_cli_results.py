@@ -15,9 +15,9 @@ from deployments.formats.results import still_held
 from deployments.logs.frames import NOTICE
 from deployments.logs.text import Piece, broken
 from dmsweb.cli.common.output import Output
-from dmsweb.cli.deployment.run import Watch
 from dmsweb.cli.deployment.waiting import tell_results
 from dmsweb.cli.files.results import Results, Wanted
+from dmsweb.cli.run.watch import Watch
 from tests.support.archives import TIME, archive_of
 
 
@@ -143,7 +143,7 @@ def test_rm_deletes_a_run_only_if_its_output_and_results_have_come_back(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     site = SimpleNamespace(log=lambda path, **params: [(NOTICE, text) for _, _, text in notices])
-    monkeypatch.setattr("dmsweb.cli.deployment.follower.Client.to", lambda *_: site)
+    monkeypatch.setattr("dmsweb.cli.run.follower.Client.to", lambda *_: site)
     lists = {
         "/allocations/": [{"id": "a", "exit_code": 0}],
         "/events/": [{"data": {"places": ["/work/out"], "left_out": left_out}}],

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble import parse
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.run import literal
-from dmsweb.cli.deployment.single import Single, Unclear, port, variables, volume
 from dmsweb.cli.files.stdin import has_input
 from dmsweb.cli.main import run
+from dmsweb.cli.run.run import literal
+from dmsweb.cli.run.single import Single, Unclear, port, variables, volume
 
 
 def single(**changes) -> Single:

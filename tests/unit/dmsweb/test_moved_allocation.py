@@ -24,7 +24,8 @@ from deployments.open.services import Ticket, open_refused
 from deployments.outside import OUTSIDE
 from deployments.removal import take_away
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment import control, lists, logs, show, stats, waiting
+from dmsweb.cli.deployment import control, lists, show, stats, waiting
+from dmsweb.cli.log import logs
 from node.volume.services import volume_mounted
 from tests.support.rows import instance_row
 from tests.unit.deployments import world

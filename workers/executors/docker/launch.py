@@ -71,6 +71,7 @@ class Launch:
     ) -> None:
         self._engine = engine
         self._networks = networks
+        self._network_of = request.network_of or request.deployment_id
         self._resumptions = resumptions
         self._request = request
         self._bind_address = bind_address
@@ -135,7 +136,7 @@ class Launch:
         updates.renew(self._engine, found, self._asked["HostConfig"])
         if self._own_network and self._own_network not in _networks_of(found):
             with self._engine.errors("connecting the container"):
-                self._reconnect(container, self._networks.ensure(self._request.deployment_id))
+                self._reconnect(container, self._networks.ensure(self._network_of))
 
     def _demand_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
@@ -212,7 +213,7 @@ class Launch:
                     if attempt == 2:
                         raise
                     if no_network(error):
-                        self._networks.forget(self._request.deployment_id)
+                        self._networks.forget(self._network_of)
                         continue  # by now it exists, or it has vanished
                     if error.status_code != 404 or "no such image" not in words(error).casefold():
                         raise
@@ -226,7 +227,7 @@ class Launch:
         if provision.host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
-            self._own_network = self._networks.ensure(request.deployment_id)
+            self._own_network = self._networks.ensure(self._network_of)
             return self._own_network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
@@ -241,7 +242,7 @@ class Launch:
 
     def _created(self, document: dict[str, Any]) -> str:
         """Create the container and return its id."""
-        client, deployment = self._engine.client(), self._request.deployment_id
+        client, deployment = self._engine.client(), self._network_of
         made = str(client.create_container_from_config(document, name=self._name)["Id"])  # type: ignore[no-untyped-call]
         if self._own_network and self._own_network != self._networks.name(deployment):
             # The network may belong to another deployment by now, because this one has ended meanwhile.
@@ -316,8 +317,8 @@ class Launch:
             except APIError as error:
                 text = words(error)
                 if no_network(error):
-                    self._networks.forget(self._request.deployment_id)
-                    network = self._networks.ensure(self._request.deployment_id)
+                    self._networks.forget(self._network_of)
+                    network = self._networks.ensure(self._network_of)
                     if resumed:
                         self._reconnect(container, network)
                     client.start(container)

@@ -37,6 +37,7 @@ class Single:
     cpu: float
     ram: str
     disk: str
+    entrypoint: Sequence[str] = ()
     gpus: int = 0
     environment: Sequence[str] = ()
     ports: Sequence[str] = ()
@@ -55,6 +56,8 @@ class Single:
             execution["image"] = self.image
         if self.pull:
             execution["pull_policy"] = self.pull
+        if self.entrypoint:
+            execution["entrypoint"] = list(self.entrypoint)
         if self.command:
             execution["cmd"] = list(self.command)
         if self.stdin:

@@ -1,0 +1,1 @@
+"""One-offs: commands that run as a service of a deployment would."""

@@ -1,0 +1,79 @@
+"""Finds the place of a one-off beside its deployment, and checks that what it depends on runs there."""
+
+from __future__ import annotations
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason, Refusal
+from deployments.ensemble.document import ensemble_document
+from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.ensemble.parts import with_environment
+from deployments.models import Allocation, Deployment
+from deployments.remote.services.parts import environment_of
+from deployments.rules.states import Desired
+from deployments.run.rules import Command, needed_by, one_off, service_in
+from deployments.submit import Given, read_given
+from deployments.volume.services import volumes_adopted
+
+Status = Allocation.Status
+
+
+def one_off_given(
+    owner: Identity,
+    deployment: Deployment | None,
+    ensemble: Ensemble,
+    service: str,
+    command: Command,
+    *,
+    dependencies: bool,
+) -> Given:
+    """Return what to submit for a one-off. With `dependencies`, raise Refusal unless those of the service are ready."""
+    ensemble = volumes_adopted(owner, ensemble)
+    spec = service_in(ensemble, service)
+    rows = list(deployment.allocations.select_related("node").order_by("level", "pk")) if deployment else []
+    if dependencies:
+        _demand_ready(service, needed_by(ensemble, spec), rows)
+    if deployment is not None and len({row.node_id for row in rows}) > 1:
+        spec = with_environment(spec, environment_of(deployment))
+    of = deployment.pk if deployment else ""
+    return read_given(
+        ensemble_document(one_off(ensemble, spec, command, of=of, peer=_peer(ensemble, spec, rows)))
+    )
+
+
+def _peer(ensemble: Ensemble, spec: AllocationSpec, rows: list[Allocation]) -> str:
+    """Return the node of the service, else that of its neighbours, else any node of the deployment."""
+    node = ensemble.node_of(spec.name)
+    neighbours = {ensemble.allocations[name].service for name in node.allocations} if node else set()
+
+    def distance(row: Allocation) -> tuple[bool, ...]:
+        service = row.workload.service
+        return service != spec.service, service not in neighbours, row.status != Status.RUNNING
+
+    return min(rows, key=distance).node.peer_id if rows else ""
+
+
+def _demand_ready(service: str, needed: list[str], rows: list[Allocation]) -> None:
+    copies = {name: [row for row in rows if row.workload.service == name] for name in needed}
+    if absent := [name for name, listed in copies.items() if not listed]:
+        raise Refusal(
+            "dependency_not_deployed",
+            f"{service} depends on {', '.join(absent)}, which is not deployed",
+            status=409,
+            hint=f"{DMS} apply deploys it; with --no-deps the command runs without it",
+        )
+    if unready := [str(row) for listed in copies.values() if not any(map(_ready, listed)) for row in listed]:
+        raise Refusal(
+            "dependency_not_ready",
+            f"{service} depends on {', '.join(unready)}, which is not ready",
+            status=409,
+            hint=f"{DMS} start starts it; with --no-deps the command runs without it",
+            reasons=tuple(Reason("depends_on", f"{name} is not ready", name) for name in unready),
+        )
+
+
+def _ready(row: Allocation) -> bool:
+    if row.status == Status.COMPLETED:
+        return row.workload.may_complete
+    running = row.status == Status.RUNNING and row.desired == Desired.RUN
+    return running and row.up_at is not None and not row.awaited_to_end

@@ -1,0 +1,86 @@
+"""The volumes of a deployment that is deleted with them, and why some of them stay."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import dataclass
+
+from django.db.models import Q, QuerySet
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.document import volumes_of
+from deployments.ensemble.model import EXTERNAL_VOLUMES
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.selectors import visible_to
+from deployments.version.selectors import ensemble_in
+from deployments.volume.remote.selectors import name_of
+from deployments.volume.removal import volume_delete
+from deployments.volume.selectors import demand_on_volume, mounted_by
+from node.models import Volume
+
+DELETE = "/dms/node/volume/delete"
+
+
+@dataclass(frozen=True, slots=True)
+class Leftover:
+    """A volume of a deployment. `spared` says why it stays; it is empty if the volume goes."""
+
+    volume: Volume
+    spared: str = ""
+
+
+def leftovers_of(deployment: Deployment, going: Collection[str], asker: Identity) -> list[Leftover]:
+    """Return the volumes that the deployments `going` have mounted in any version, on any node."""
+    mounted = _mounts(Allocation.objects.filter(deployment__in=going))
+    names = Deployment.objects.filter(pk__in=going).values("name")
+    found = Volume.objects.filter(owner=deployment.owner, delete_wanted=False).select_related("node", "owner")
+    found = found.filter(Q(name__in={name for _, name in mounted}) | Q(deployment_name__in=names))
+    rows = [row for row in found.order_by("name", "pk") if row.deployment_name or _place(row) in mounted]
+    external = ensemble_in(deployment.version_id).metadata.get(EXTERNAL_VOLUMES, "").split()
+    # A stopped deployment holds its volumes, as a stopped container does. Former ones of the same name do not.
+    former = Q(deployment__name=deployment.name, deployment__status__in=states.TERMINAL)
+    others = Allocation.objects.filter(owner=deployment.owner, current=True, deployment__delete_wanted=False)
+    others = (
+        others.exclude(deployment__in=going).exclude(former).filter(node__in={row.node_id for row in rows})
+    )
+    held, waiting = _mounts(others), mounted_by(rows)
+
+    def why(row: Volume) -> str:
+        users = held.get(_place(row), set()) | {key.partition("_")[0] for key in waiting[row.pk]}
+        if row.name in external:
+            return "it is external"
+        if users := users - set(going):
+            seen = visible_to(asker).filter(pk__in=users).order_by("name").first()
+            return f"{f'{seen.name} ({seen.pk[:8]})' if seen else 'another deployment'} uses it"
+        try:
+            demand_on_volume(asker, row, DELETE)
+        except Refusal as refusal:
+            return refusal.detail
+        return ""
+
+    return [Leftover(row, why(row)) for row in rows]
+
+
+def leftover_delete(one: Leftover, asker: Identity) -> Leftover:
+    """Delete a volume unless it is spared. Return what has become of it."""
+    try:
+        if not one.spared:
+            volume_delete(one.volume, asker)
+    except Refusal as refusal:
+        return Leftover(one.volume, refusal.detail)
+    return one
+
+
+def _place(volume: Volume) -> tuple[str, str]:
+    return str(volume.node_id), volume.name
+
+
+def _mounts(rows: QuerySet[Allocation]) -> dict[tuple[str, str], set[str]]:
+    """Return the deployments of these instances by the node and the name of each volume that they mount."""
+    found: dict[tuple[str, str], set[str]] = {}
+    for key, node_id, listed in rows.values_list("deployment_id", "node_id", "spec__volume").iterator():
+        for name in filter(None, map(name_of, volumes_of(listed))):
+            found.setdefault((str(node_id), name), set()).add(key)
+    return found

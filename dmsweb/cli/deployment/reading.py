@@ -1,0 +1,110 @@
+"""Reads and checks an ensemble on this machine. This needs no site and no Django."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+from typing import Any
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.parse import Parsed, parse
+from deployments.ensemble.problems import Mark, Problem, Report
+from deployments.ensemble.text.placeholders import resolve_placeholders, sources_of
+from deployments.ensemble.text.source import decode, read, read_stream
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.files.context import packed_by, there, with_contexts
+from dmsweb.cli.files.luggage import Luggage
+
+
+def check(file: str, content: bytes | None = None) -> Parsed:
+    """Parse the ensemble in `file`, with placeholders resolved from the environment and the folder of the file."""
+    report = Report()
+    text = resolved(file, report, content)
+    if text is not None:
+        parsed = parse(text)
+        if report.errors:
+            named = {(error.line, error.column) for error in report.errors}
+            # The report has a better message for each unresolved placeholder, so the parser's own is left out.
+            rest = [error for error in parsed.errors if (error.line, error.column) not in named]
+            errors = sorted([*report.errors, *rest], key=lambda error: (error.line, error.column))
+            return Parsed(None, tuple(errors), parsed.warnings, parsed.effects)
+        return parsed
+    return Parsed(None, tuple(report.errors))
+
+
+def ensemble_text(file: str, content: bytes | None = None, luggage: Luggage | None = None) -> str:
+    """Return the ensemble in `file` (`-`: standard input) with its placeholders resolved. Raises Refusal if invalid.
+
+    `content` is that of the file, if somebody has read it already: a pipe can be read only once. `luggage` gets the
+    folders that must be uploaded.
+    """
+    report = Report()
+    text = resolved(file, report, content, luggage)
+    if text is None or report.errors:
+        Parsed(None, tuple(report.errors)).required()
+    parse(text or "").required()
+    return text or ""
+
+
+def warned(session: Session, file: str, text: str, *, strict: bool) -> list[dict[str, str | int]]:
+    """Print the warnings about an ensemble to stderr, before any request to a site, and return them.
+
+    With `strict`, raise Refusal if there are any. The command line decides this, because a site of an earlier release
+    knows no such option.
+    """
+    parsed = parse(text)
+    if strict:
+        parsed.strictly()
+    for problem in parsed.doubts:
+        session.output.log(problem_line(file, "warning", problem))
+    return [problem.document() for problem in parsed.doubts]
+
+
+def tell_volumes(session: Session, volumes: Iterable[Mapping[str, Any]]) -> None:
+    """Print to stderr which volumes are new and which exist already."""
+    for one in volumes:
+        similar = f"; {one['similar']} exists already: did you mean that one?" if one["similar"] else ""
+        plain = f"volume {one['name']} {'exists already' if one['exists'] else 'is new'}{similar}"
+        session.output.log(one.get("note") or plain)
+
+
+def resolved(
+    file: str, report: Report, content: bytes | None = None, luggage: Luggage | None = None
+) -> str | None:
+    """Return the text of `file` with its placeholders resolved on this machine, or None if it cannot be read."""
+    limit = NUMBERS.ensemble_max_bytes
+    text = _text(file, report) if content is None else decode(content, report, max_bytes=limit)
+    if text is None:
+        return None
+    folder = Path.cwd() if file == "-" else Path(file).parent
+    packed = None
+    if luggage is not None:
+        luggage.folder = folder
+        packed = luggage.carried
+    text = resolve_placeholders(text, report, sources_of(folder, os.environ, packed))
+    return with_contexts(text, there(folder) if luggage is None else packed_by(luggage))
+
+
+def _text(file: str, report: Report) -> str | None:
+    limit = NUMBERS.ensemble_max_bytes
+    try:
+        if file == "-":
+            data = read_stream(sys.stdin.buffer, report, max_bytes=limit)
+        else:
+            data = read(Path(file), report, max_bytes=limit)
+    except (OSError, ValueError) as error:
+        reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
+        report.error("", Mark(), f"{file}: {reason}", "give the path of an ensemble, or - for standard input")
+        return None
+    return None if data is None else decode(data, report, max_bytes=limit)
+
+
+def problem_line(file: str, word: str, problem: Problem) -> str:
+    """Return an error or a warning as a line that begins with its place."""
+    file = problem.file or file
+    where = f"{file}:{problem.line}:{problem.column}" if problem.line else file
+    path = f"{problem.path}: " if problem.path else ""
+    hint = f"; {problem.hint}" if problem.hint else ""
+    return f"{where}: {word}: {path}{problem.message}{hint}"

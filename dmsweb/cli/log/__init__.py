@@ -1,0 +1,1 @@
+"""`logs`: the logs of one service or of several."""

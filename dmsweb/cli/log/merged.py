@@ -1,0 +1,261 @@
+"""The logs of several instances as one, with a name before each line. Following goes on over restarts and updates."""
+
+from __future__ import annotations
+
+import heapq
+import queue
+import re
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from typing import Any
+
+from capabilities.rules.refusal import Refusal
+from deployments.logs.frames import NOTICE, TEXT, Frame
+from deployments.logs.text import is_lost
+from dmsweb.cli.common.client import Client
+from dmsweb.cli.common.output import Safe
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.services import UNENDED, Row, full_name, instances, is_called
+
+STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}Z) ")
+LINE_MAX_BYTES = 1 << 20
+IN_MEMORY_BYTES = 1 << 20
+# A slow reader of the output holds the readers of the logs back.
+WAITING_MAX = 64
+LOOK_S = 1.0
+# While a deployment has one of these, further instances may come.
+CHANGING = frozenset({"Preparing", "Committing", "Provisioning", "Updating"})
+
+
+def path_of(row: Row) -> str:
+    """Return the address of an instance's log. Earlier releases have no instances."""
+    return f"/allocations/{row.get('instance') or row['id']}/logs/"
+
+
+def lines_of(frames: Iterable[Frame]) -> Iterator[Frame]:
+    """Yield the notices, and the text in whole lines. An endless line is broken."""
+    rest = b""
+    for kind, chunk in frames:
+        if kind == NOTICE:
+            yield kind, chunk
+            continue
+        whole, newline, rest = (rest + chunk).rpartition(b"\n")
+        if newline:
+            yield kind, whole + newline
+        if len(rest) > LINE_MAX_BYTES:
+            yield kind, rest + b"\n"
+            rest = b""
+    if rest:
+        yield kind, rest + b"\n"
+
+
+@dataclass(slots=True)
+class Printer:
+    """Prints logs. `timestamps`: the lines keep their times. `width` is that of the longest name so far."""
+
+    session: Session
+    raw: bool
+    timestamps: bool
+    prefix: bool = True
+    width: int = 0
+    _safe: dict[str, Safe] = field(default_factory=dict)
+
+    def chunk(self, row: Row, kind: bytes, chunk: bytes) -> None:
+        """Print a part of a log as it is."""
+        name = full_name(row)
+        if kind == NOTICE and (self.session.json or not is_lost(chunk)):
+            self.session.notice(name, chunk)
+        elif sys.stdout.isatty() and not self.raw and not self.session.json:
+            self.session.chunk(name, self._safe.setdefault(name, Safe()).text(chunk))
+        else:
+            self.session.chunk(name, chunk)
+
+    def lines(self, row: Row, kind: bytes, text: bytes) -> None:
+        """Print whole lines, which have their times, under the name of their allocation."""
+        self.width = max(self.width, len(row["name"]))
+        head = f"{row['name']:{self.width}} | ".encode() if self.prefix and not self.session.json else b""
+        if kind == NOTICE and not self.session.json:
+            self.session.notice(full_name(row), head + text)
+            return
+        lines = text.removesuffix(b"\n").split(b"\n")
+        if not self.timestamps:
+            lines = [line[found.end() :] if (found := STAMP.match(line)) else line for line in lines]
+        self.chunk(row, kind, b"".join(head + line + b"\n" for line in lines))
+
+
+def print_merged(printer: Printer, rows: Sequence[Row], params: Mapping[str, Any]) -> bool:
+    """Print the logs in the order of their times. Return False if one of them could not be read."""
+    printer.width = max(len(row["name"]) for row in rows)
+    whole = True
+    with ExitStack() as stack:
+        # One after the other, because a site allows a person only so many downloads at once.
+        files = [stack.enter_context(tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)) for _ in rows]
+        for row, file in zip(rows, files, strict=True):
+            try:
+                for kind, text in lines_of(
+                    printer.session.log(path_of(row), **{**params, "timestamps": "1"})
+                ):
+                    if kind == NOTICE:
+                        printer.lines(row, kind, text)
+                    else:
+                        file.write(text)
+            except Refusal as refusal:
+                if refusal.status in (400, 401, 403):
+                    raise
+                printer.lines(row, NOTICE, f"... {refusal.detail}\n".encode())
+                whole = whole and refusal.status == 404  # it has no such attempt
+            file.seek(0)
+        timed = (_timed(file, number) for number, file in enumerate(files))
+        for _, number, line in heapq.merge(*timed):
+            printer.lines(rows[number], TEXT, line)
+    return whole
+
+
+def _timed(lines: Iterable[bytes], number: int) -> Iterator[tuple[bytes, int, bytes]]:
+    at = b""
+    for line in lines:
+        at = found[1] if (found := STAMP.match(line)) else at
+        yield at, number, line
+
+
+@dataclass(slots=True)
+class Reading:
+    """How far the log of one instance is printed. `row` is the instance as it was when its last reading began."""
+
+    row: Row
+    params: Mapping[str, Any]
+    plain: bool
+    open: bool = False
+    trouble: str = ""
+    last: bytes = b""  # the time of the last line
+
+
+class Following:
+    """Follows the services `names` of a deployment, or all, until they have ended and nothing takes their place.
+
+    The log of a single allocation passes byte by byte and without a name, one instance after the other.
+    """
+
+    def __init__(
+        self, printer: Printer, deployment_id: str, names: Sequence[str], params: Mapping[str, Any]
+    ) -> None:
+        self._printer = printer
+        self._session = printer.session
+        self._id = deployment_id
+        self._names = names
+        self._params = {**params, "follow": "1"}
+        self._single = ""
+        self._known: dict[str, Reading] = {}
+        self._past: set[str] = set()
+        self._frames: queue.Queue[tuple[Reading, Frame | Refusal | None]] = queue.Queue(WAITING_MAX)
+
+    def to_the_end(self) -> None:
+        """Print what comes. Raises Refusal if the deployment, or the log of a single allocation, cannot be read."""
+        rows = self._rows()
+        self._past = {path_of(row) for row in rows if not row.get("current", True) and _ended(row)}
+        names = {row["name"] for row in rows if path_of(row) not in self._past}
+        self._printer.width = max(map(len, names), default=0)
+        self._single = names.pop() if len(names) == 1 else ""
+        self._open(rows, self._params)
+        # What begins later is shown from its first line.
+        later = {name: value for name, value in self._params.items() if name != "tail"}
+        while True:
+            self._print_for(LOOK_S)
+            changing = (
+                not self._reads() and self._session.get(f"/deployments/{self._id}/")["status"] in CHANGING
+            )
+            rows = self._rows()
+            self._open(rows, later)
+            if not (changing or self._reads()) and all(map(_ended, rows)):
+                return
+
+    def _rows(self) -> list[Row]:
+        rows = instances(self._session, self._id, replaced=True)
+        rows.sort(key=lambda row: row["created_at"])
+        return [row for row in rows if not self._names or any(is_called(row, one) for one in self._names)]
+
+    def _reads(self, *, plain: bool = False) -> bool:
+        return any(one.open and (one.plain or not plain) for one in self._known.values())
+
+    def _open(self, rows: Sequence[Row], params: Mapping[str, Any]) -> None:
+        """Begin to read the new instances, those that were started again, and those whose reading broke off."""
+        for row in rows:
+            key, plain = path_of(row), row["name"] == self._single
+            begun = row.get("current", True) or row["started_at"]
+            if key in self._past or not begun or (plain and self._reads(plain=True)):
+                continue
+            reading = self._known.get(key)
+            if reading is None:
+                reading = self._known[key] = Reading(row, params, plain)
+            elif reading.open or not _has_more(reading, row):
+                continue
+            elif plain:
+                reading.params = {**params, "attempt": row["attempt"]}
+            elif reading.last:
+                reading.params = {**params, "since": reading.last.decode()}
+            reading.row, reading.open = row, True
+            threading.Thread(target=self._read, args=(reading,), name="log", daemon=True).start()
+
+    def _read(self, reading: Reading) -> None:
+        end: Refusal | None = None
+        params = reading.params if reading.plain else {**reading.params, "timestamps": "1"}
+        try:
+            client = Client.to(self._session.home, self._session.url, self._session.token)
+            with client.http:
+                frames = client.log(path_of(reading.row), **params)
+                for frame in frames if reading.plain else _after(reading, lines_of(frames)):
+                    self._frames.put((reading, frame))
+        except Refusal as refusal:
+            end = refusal
+        finally:
+            self._frames.put((reading, end))
+
+    def _print_for(self, seconds: float) -> None:
+        """Print what the readers bring, until the time is over or the last of them has come to its end."""
+        until = time.monotonic() + seconds
+        while (left := until - time.monotonic()) > 0:
+            if self._session.interrupted:
+                raise KeyboardInterrupt
+            try:
+                reading, got = self._frames.get(timeout=left)
+            except queue.Empty:
+                return
+            if isinstance(got, tuple):
+                (self._printer.chunk if reading.plain else self._printer.lines)(reading.row, *got)
+                continue
+            if got is not None and (reading.plain or got.status in (400, 401, 403)):
+                raise got
+            if got is not None and got.detail != reading.trouble:
+                self._printer.lines(reading.row, NOTICE, f"... {got.detail}\n".encode())
+            reading.open, reading.trouble = False, got.detail if got else ""
+            if got is None and not self._reads():
+                return
+
+
+def _ended(row: Row) -> bool:
+    return row["status"] not in UNENDED
+
+
+def _has_more(reading: Reading, row: Row) -> bool:
+    """Return whether an instance whose reading is over may have written more."""
+    if reading.plain:  # without times, a second reading of the same attempt would repeat it
+        return not _ended(row) and row["attempt"] > reading.row["attempt"]
+    return not _ended(row) or row["attempt"] > reading.row["attempt"]
+
+
+def _after(reading: Reading, frames: Iterable[Frame]) -> Iterator[Frame]:
+    """Yield the lines that an earlier reading has not brought, and note the time of the last one."""
+    before = reading.last
+    for kind, text in frames:
+        if kind != NOTICE:
+            lines = text.removesuffix(b"\n").split(b"\n")
+            new = [(at, line) for at, _, line in _timed(lines, 0) if not at or at > before]
+            text = b"".join(line + b"\n" for _, line in new)
+            reading.last = max([reading.last, *(at for at, _ in new)])
+        if text:
+            yield kind, text

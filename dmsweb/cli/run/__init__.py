@@ -1,0 +1,1 @@
+"""`run`: one command as a deployment, with its input, output and results."""

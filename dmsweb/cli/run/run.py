@@ -1,0 +1,293 @@
+"""`run`: runs one command as a deployment without a file, prints its log and exits with its exit code."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.parse import parse
+from deployments.formats.ignore import Ignored
+from dmsweb.cli.accounts.price import agreed, call_agreed, consent
+from dmsweb.cli.common.options import Finite, Seconds
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.show import tell_public
+from dmsweb.cli.files.ignore import files_of, warn_of_private
+from dmsweb.cli.files.repository import Folder, fetch
+from dmsweb.cli.files.results import Results, Wanted
+from dmsweb.cli.files.stdin import Feeder, comes, has_input
+from dmsweb.cli.files.upload import upload
+from dmsweb.cli.run.single import Single, Unclear, variables
+from dmsweb.cli.run.watch import EXIT_OURS, Watch
+
+CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
+OF_ITS_OWN = frozenset({"cpu", "ram", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"})
+OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
+ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
+
+
+@verb(
+    "run",
+    help="Run one command, show its log and return its exit code: run IMAGE -- CMD..., or without Docker "
+    "run --executor process -- CMD..., or as a service of a compose project: run --service NAME -- CMD...",
+)
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[IMAGE] [-- CMD...]")
+@click.option(
+    "--service",
+    default="",
+    metavar="NAME",
+    help="Use the image, variables, secrets, volumes and network of this service of the folder's compose file, on "
+    "the node of its deployment. Without a command, run the service's.",
+)
+@click.option(
+    "--deployment",
+    default="",
+    metavar="NAME",
+    help="With --service: the deployment, if it is not this folder's. The service is then the deployed one.",
+)
+@click.option("--file", "-f", "files", multiple=True, help="With --service: take it from this file.")
+@click.option("--no-deps", is_flag=True, help="With --service: do not start what it depends on.")
+@click.option(
+    "--entrypoint", default="", metavar="PROGRAM", help="Replace the entrypoint of the image or service."
+)
+@click.option("--cpu", type=Finite(), default=CPU, show_default=True, help="Number of cores.")
+@click.option("--ram", default=RAM, show_default=True, help="Memory; a bare number is GiB.")
+@click.option(
+    "--disk",
+    default="",
+    help=f"Disk; a bare number is GiB. Default: {DISK}, and room for the uploaded folder.",
+)
+@click.option("--gpu", "gpus", type=click.IntRange(0, 64), default=0, help="Number of GPUs.")
+@click.option("--name", default="", help="Name of the deployment; default: the command.")
+@click.option(
+    "--env",
+    "-e",
+    "environment",
+    multiple=True,
+    metavar="K[=V]",
+    help="Set a variable; without =V, to its value here. May be repeated.",
+)
+@click.option(
+    "--env-file",
+    "env_files",
+    multiple=True,
+    metavar="FILE",
+    help="Set the variables in this file, which is written as for compose. May be repeated.",
+)
+@click.option(
+    "--port",
+    "-p",
+    "ports",
+    multiple=True,
+    metavar="[PUB:]PRIV[/udp]",
+    help="Publish a port; without PUB, the node chooses a free one. May be repeated.",
+)
+@click.option(
+    "--volume",
+    "-v",
+    "volumes",
+    multiple=True,
+    metavar="NAME:/path[:ro]",
+    help="Mount a volume; ro: read-only. May be repeated.",
+)
+@click.option(
+    "--upload",
+    "folder",
+    type=Folder(),
+    default=None,
+    help="Run the command in a copy of this folder. What its .dmsignore or .dockerignore names stays behind. The "
+    "address of a Git repository, such as https://HOST/PATH.git#BRANCH, works, too.",
+)
+@click.option(
+    "--results",
+    multiple=True,
+    metavar="PATH[:HERE]",
+    help="Bring this file or folder back when the command has ended, also after a failure. May be repeated.",
+)
+@click.option(
+    "--executor",
+    type=click.Choice(["docker", "process"]),
+    default="docker",
+    show_default=True,
+    help="Run in a container, or in a sandboxed process.",
+)
+@click.option(
+    "--pull",
+    type=click.Choice(["missing", "always", "never"]),
+    default=None,
+    help="When to pull the image; default: missing, which means only if the node does not have it.",
+)
+@click.option(
+    "--rm/--keep",
+    "remove",
+    default=False,
+    help="Delete the deployment and its log at the end, unless output or results could not come back; default: keep.",
+)
+@click.option("--detach", "-d", is_flag=True, help="Print the id and return; the command keeps running.")
+@click.option("--queue", is_flag=True, help="If no node has room now, wait for free resources.")
+@click.option(
+    "--deadline",
+    "-t",
+    type=Seconds(),
+    default=None,
+    help="Seconds within which it must run, else it fails; default: 600.",
+)
+@click.option(
+    "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
+)
+@agreed
+def run(
+    session: Session,
+    words: tuple[str, ...],
+    executor: str,
+    remove: bool,
+    detach: bool,
+    timeout: float | None,
+    pull: str | None,
+    queue: bool,
+    deadline: float | None,
+    environment: tuple[str, ...],
+    env_files: tuple[str, ...],
+    folder: Path | str | None,
+    results: tuple[str, ...],
+    disk: str,
+    service: str,
+    deployment: str,
+    files: tuple[str, ...],
+    no_deps: bool,
+    entrypoint: str,
+    yes: bool,
+    **options: Any,
+) -> None:
+    """Deploy a task, print its output and exit with its exit code."""
+    _refuse_misplaced(service)
+    if detach and (remove or timeout is not None):
+        raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
+    if folder is not None and executor != "docker":
+        raise click.UsageError("--upload needs a container: a sandbox gets no files")
+    wanted = [Wanted.parse(text) for text in results]
+    image, command = ("", words) if service else _split(words, executor)
+    fed = not detach and has_input()
+    if fed and executor != "docker":
+        fed = False
+        if comes():
+            session.output.log("standard input stays here: a sandbox gets none")
+    try:
+        single = Single(
+            executor=executor,
+            image=image,
+            command=command,
+            entrypoint=_words(entrypoint),
+            pull=pull or "",
+            stdin=fed,
+            environment=variables(environment, env_files, os.environ),
+            results=[one.path for one in wanted],
+            disk=disk or DISK,
+            **options,
+        )
+        text = literal(single.ensemble())
+    except Unclear as fault:
+        raise click.UsageError(str(fault)) from None
+    try:
+        back = Results(session, wanted) if wanted and not detach else None
+        payload: dict[str, Any] = {"Queue": True} if queue else {}
+        if deadline is not None:
+            payload["DeadlineSeconds"] = deadline
+        if service:
+            from dmsweb.cli.run.one_off import submit_one_off  # it loads the reader of compose files
+
+            payload |= _as_service(single) | {"Service": service, "NoDependencies": no_deps}
+            accepted = submit_one_off(session, payload, deployment, files, yes=yes)
+        else:
+            parse(text).required()
+            yes = consent(session, text, yes=yes)
+            if folder is not None:
+                digest, bytes_ = _brought(session, folder)
+                size = disk or f"{bytes_ + ROOM_BYTES}B"
+                text = literal(replace(single, folder=digest, disk=size).ensemble())
+            accepted = call_agreed(session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes)
+        tell_public(session, accepted)
+        key = str(accepted["EnsembleID"])
+        if detach:
+            answer = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
+            session.show(answer, lambda out: out.line(key))
+            return
+        feeder = Feeder(session, key) if fed else None
+        code = Watch(session, key, timeout, feeder, back).to_the_end(remove)
+    except Refusal as refusal:
+        if session.json:
+            session.output.json(refusal.problem())
+        session.output.problem(refusal.problem())
+        code = EXIT_OURS
+    session.exit(code)
+
+
+def _refuse_misplaced(service: str) -> None:
+    """Refuse the options that a service decides, or without a service those that need one."""
+    context = click.get_current_context()
+    for option in context.command.params:
+        given = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
+        if given and option.name in (OF_ITS_OWN if service else OF_A_SERVICE):
+            why = "the service decides that" if service else "it needs --service"
+            raise click.UsageError(f"{option.opts[0]} cannot be used here: {why}")
+
+
+def _words(entrypoint: str) -> list[str]:
+    try:
+        return shlex.split(entrypoint)
+    except ValueError as fault:
+        raise Unclear(f"--entrypoint {entrypoint}: {fault}") from None
+
+
+def _as_service(single: Single) -> dict[str, Any]:
+    """Return the options as members of /dms/node/deployment/run."""
+    return {
+        "Command": list(single.command),
+        "Entrypoint": list(single.entrypoint),
+        "Environment": [_escaped(one) for one in single.environment],
+        "Results": list(single.results),
+        "Stdin": single.stdin,
+        "Name": single.name,
+    }
+
+
+def _brought(session: Session, folder: Path | str) -> tuple[str, int]:
+    """Upload a folder, or let the site fetch a repository; return the digest and the size of the files."""
+    if isinstance(folder, str):
+        fetched = fetch(session, folder)
+        return fetched.digest, fetched.size
+    ignored = Ignored.for_upload(files_of(folder))
+    warn_of_private(session.output, folder, f"the folder {folder}", ignored)
+    found = upload(session, folder, str(folder), ignored=ignored, dated=True)
+    return found.digest, found.bundle.size
+
+
+def _split(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]:
+    if executor == "process":
+        if not words:
+            raise click.UsageError(f"the command is missing: {DMS} run --executor process -- CMD...")
+        return "", words
+    if not words:
+        raise click.UsageError(
+            f"the image is missing: {DMS} run IMAGE -- CMD..., or without Docker {DMS} run --executor process -- CMD..."
+        )
+    return words[0], words[1:]
+
+
+def literal(ensemble: dict[str, Any]) -> str:
+    """Return the ensemble as JSON with `${..}` escaped: the shell has expanded the variables already.
+
+    `${secret:NAME}` stays, because the site has the value.
+    """
+    return _escaped(json.dumps(ensemble))
+
+
+def _escaped(text: str) -> str:
+    return text.replace("${", "$${").replace("$${secret:", "${secret:")

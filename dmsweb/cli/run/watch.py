@@ -1,0 +1,171 @@
+"""Follows the task of `run` to its end, with its input, output and results."""
+
+from __future__ import annotations
+
+import base64
+import threading
+import time
+from typing import Any
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.waiting import TERMINAL, rest
+from dmsweb.cli.files.results import Results
+from dmsweb.cli.files.stdin import Feeder
+from dmsweb.cli.run.follower import Follower
+
+EXIT_OURS = 125  # dms failed, not the command; `exec` uses the same code
+EXIT_INTERRUPTED = 130
+
+
+class Watch:
+    """Follows one run to its end. Ctrl-C shuts the run down; a second Ctrl-C stops following it."""
+
+    def __init__(
+        self,
+        session: Session,
+        key: str,
+        timeout_s: float | None,
+        feeder: Feeder | None = None,
+        results: Results | None = None,
+    ) -> None:
+        self.results = results
+        self.feeder = feeder
+        self.session = session
+        self.key = key
+        self.began = time.monotonic()
+        self.limit = None if timeout_s is None else time.monotonic() + timeout_s
+        self.timeout_s = timeout_s
+        self.followers: list[Follower] = []
+        self.interrupts = 0
+        self.timed_out = False
+        self.said: set[str] = set()
+
+    def to_the_end(self, remove: bool) -> int:
+        """Follow the deployment until it has ended, and return the exit code."""
+        while True:
+            try:
+                document = self._look()
+                if document["status"] in TERMINAL:
+                    break
+                if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
+                    self.timed_out = True
+                    self.session.output.log(f"not finished after {self.timeout_s:g} s: shutting it down")
+                    self._shut_down()
+                rest(self.began)
+                if self.session.interrupted:
+                    raise KeyboardInterrupt
+            except KeyboardInterrupt:
+                self.session.interrupted = False
+                self.interrupts += 1
+                if self.interrupts > 1:
+                    self.session.output.log(
+                        f"no longer waiting for the end; {DMS} show {self.key[:8]} shows the deployment"
+                    )
+                    return EXIT_INTERRUPTED
+                self.session.output.log("shutting it down; press Ctrl-C again to return without waiting")
+                self._shut_down()
+        return self._ended(document, remove)
+
+    def _look(self) -> dict[str, Any]:
+        document = self.session.get(f"/deployments/{self.key}/")
+        if not self.followers:
+            found = self.session.pages("/allocations/", deployment=self.key)
+            if found:
+                lock = threading.Lock()
+                self.followers = [
+                    Follower(self.session, found[0]["id"], stream, lock) for stream in ("stdout", "stderr")
+                ]
+                for follower in self.followers:
+                    follower.start()
+                if self.feeder is not None:
+                    self.feeder.start()
+        elif document["status"] == "Running" and "ports" not in self.said:
+            self._say_ports()
+        return document
+
+    def _say_ports(self) -> None:
+        self.said.add("ports")
+        for item in self.session.pages("/allocations/", deployment=self.key):
+            for port in item["ports"]:
+                self.session.output.log(
+                    f"port {port['public']} leads to {port['private']}/{port['protocol']}"
+                )
+
+    def _shut_down(self) -> None:
+        try:
+            self.session.call("/dms/node/deployment/shutdown", {"ID": self.key})
+        except Refusal as refusal:
+            # The deployment may have ended by itself at this moment; the next poll shows that.
+            self.session.output.log(refusal.detail)
+
+    def _ended(self, document: dict[str, Any], remove: bool) -> int:
+        if self.feeder is not None:
+            self.feeder.finish()
+        for follower in self.followers:
+            follower.finish()
+        found = self.session.pages("/allocations/", deployment=self.key)
+        exit_code = found[0]["exit_code"] if found else None
+        code = self._code(document, exit_code)
+        reasons = document["reasons"] if exit_code is None and document["status"] == "Failed" else []
+        answer = {
+            "id": self.key,
+            "status": document["status"],
+            "reason": document["reason"],
+            "reasons": reasons,
+            "exit_code": exit_code,
+            "stdout": "",
+            "stderr": "",
+        }
+        for follower in self.followers:
+            written = b"".join(follower.chunks)
+            try:
+                answer[follower.stream] = written.decode()
+            except UnicodeDecodeError:
+                answer[follower.stream] = written.decode("utf-8", "replace")
+                answer[f"{follower.stream}_base64"] = base64.b64encode(written).decode()
+        answer["log"] = answer["stdout"] + answer["stderr"]
+        if missing := list(dict.fromkeys(text for follower in self.followers for text in follower.missing)):
+            answer["missing"] = missing
+            code = code or EXIT_OURS
+        if self.feeder is not None and self.feeder.problem is not None:
+            code = code or EXIT_OURS
+            self.session.output.problem(
+                {"detail": f"the command did not get all of its standard input: {self.feeder.problem.detail}"}
+            )
+        if found and self.results and not self.results.bring(self.key, found[0]["id"]):
+            code = code or EXIT_OURS
+        self.session.show(answer, lambda out: None)
+        for text in missing:
+            self.session.output.problem({"detail": f"a part of the output is missing: {text}"})
+        if document["status"] == "Failed" and (exit_code is None or found[0]["reason"] != "exit_code"):
+            self.session.output.problem({"detail": document["reason"] or "failed"})
+            for line in dict.fromkeys(reason_line(reason) for reason in reasons):
+                self.session.output.log(f"  - {line}")
+        if remove:
+            self._remove(has_output=not missing)
+        return code
+
+    def _code(self, document: dict[str, Any], exit_code: int | None) -> int:
+        if self.timed_out:
+            return EXIT_TIMED_OUT
+        if self.interrupts:
+            return EXIT_INTERRUPTED
+        if exit_code is not None:
+            # An executor may report a signal as a negative number.
+            return exit_code if 0 <= exit_code <= 255 else 128 + abs(exit_code) % 128
+        return 0 if document["status"] == "Completed" else EXIT_OURS
+
+    def _remove(self, *, has_output: bool) -> None:
+        if not has_output or (self.results is not None and not self.results.settled()):
+            said = (
+                f"the deployment stays, because not all has come back: {DMS} delete {self.key[:8]} deletes it"
+            )
+            self.session.output.log(said)
+            return
+        try:
+            self.session.call("/dms/node/deployment/delete", {"ID": self.key})
+        except Refusal as refusal:
+            self.session.output.log(f"the deployment was not deleted: {refusal.detail}")

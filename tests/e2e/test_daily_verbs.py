@@ -1,0 +1,204 @@
+"""The verbs that people know from Compose, typed in the folder of a project."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.working import deploy, ensemble, reached
+from tests.support.require import ROOT, require
+from tests.support.services import wait_for
+from tests.support.site import Site
+
+COMPOSE = """
+x-small: &small
+  image: dms.local/base:1
+  init: true
+  cpus: 0.05
+  mem_limit: 32m
+services:
+  db:
+    <<: *small
+    command: [sh, -c, "cd /data; echo start >> starts; echo db start $$(wc -l < starts); exec httpd -f -p 5000"]
+    healthcheck: {test: [CMD, wget, -qO-, "http://127.0.0.1:5000/starts"], interval: 1s}
+    volumes: ["data:/data", "shared:/shared", "theirs:/theirs"]
+  web:
+    <<: *small
+    environment: {GREETING: "${GREETING:-one}"}
+    command: [sh, -c, "echo web $$GREETING; exec sleep 1000"]
+    depends_on: {db: {condition: service_healthy}}
+  migrate:
+    <<: *small
+    profiles: [tools]
+    environment: {STEP: first, KEY: "${secret:DAILY_KEY}"}
+    command: [cat, /data/starts]
+    volumes: ["data:/data", "notes:/notes"]
+    depends_on: [db]
+volumes: {data: , notes: , shared: {name: daily-shared}, theirs: {external: true, name: daily-theirs}}
+"""
+
+
+@dataclass
+class Project:
+    site: Site
+    folder: Path
+
+    def start(self, *words: str, **variables: str) -> subprocess.Popen[str]:
+        environment = {**os.environ, **self.site.environment, "DMS_HOME": str(self.site.home), **variables}
+        pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        return subprocess.Popen([ROOT / "dms", *words], cwd=self.folder, env=environment, text=True, **pipes)
+
+    def dms(self, *words: str, code: int = 0, stdin: str = "", **variables: str) -> str:
+        with self.start(*words, **variables) as process:
+            out, err = process.communicate(stdin, timeout=300)
+        assert process.returncode == code, (words, out, err)
+        return out + err if code else out
+
+    def rows(self) -> dict[str, dict[str, Any]]:
+        key = self.site.read("/deployments/daily/")["id"]
+        return {row["name"]: row for row in self.site.read("/allocations/", deployment=key)["items"]}
+
+    def settled(self) -> dict[str, dict[str, Any]]:
+        def up() -> bool:
+            running = self.site.read("/deployments/daily/")["status"] == "Running"
+            return running and all(row["up_at"] and not row["restart_why"] for row in self.rows().values())
+
+        wait_for(up, timeout_s=180, what="all services")
+        return self.rows()
+
+
+@pytest.fixture(scope="module")
+def project(site: Site, tmp_path_factory: pytest.TempPathFactory) -> Project:
+    require("docker")
+    made = Project(site, tmp_path_factory.mktemp("projects") / "Daily")
+    made.folder.mkdir()
+    (made.folder / "compose.yaml").write_text(COMPOSE)
+    site.cli("secret", "set", "DAILY_KEY", stdin="sesame-opens-it")
+    made.dms("deploy", "--wait")
+    return made
+
+
+@contextmanager
+def following(project: Project, *words: str) -> Iterator[subprocess.Popen[str]]:
+    with project.start("logs", "-f", *words) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> None:
+    assert [line.split()[0] for line in project.dms("ps").splitlines()] == ["daily", "service", "db", "web"]
+    assert [row["name"] for row in json.loads(project.dms("ps", "web", "--json"))["allocations"]] == ["web"]
+    assert project.dms("show").startswith("daily  Running")
+    assert project.dms("exec", "web", "--", "sh", "-c", "echo $GREETING") == "one\n"
+    assert "deployment wep not found" in project.dms("ps", "wep", code=1)
+
+
+def test_the_logs_of_all_are_merged_by_time_and_that_of_one_stays_plain(project: Project) -> None:
+    assert project.dms("logs") == "db  | db start 1\nweb | web one\n"
+    assert project.dms("logs", "web") == project.dms("logs", "daily", "web") == "web one\n"
+    answers = json.loads(project.dms("logs", "--json"))["Allocations"]
+    assert [one["Stdout"] for one in answers.values()] == ["db start 1\n", "web one\n"]
+
+
+def test_a_one_off_has_what_its_service_has_and_leaves_the_deployment_alone(project: Project) -> None:
+    before = project.settled()
+    assert project.dms("run", "--service", "migrate", "--rm") == "start\n"
+    script = "wget -qO- http://db:5000/starts; echo $STEP $KEY; cat; echo kept > /notes/n; exit 7"
+    words = ("run", "--service", "migrate", "-e", "STEP=${second}", "--", "sh", "-c", script)
+    assert project.dms(*words, code=7, stdin="fed\n").startswith("start\n${second} sesame-opens-it\nfed\n")
+    assert [(row["instance"], row["attempt"], row["version"]) for row in project.rows().values()] == [
+        (row["instance"], row["attempt"], 1) for row in before.values()
+    ]
+
+
+def test_a_one_off_does_not_answer_to_the_name_of_its_service(project: Project) -> None:
+    script = "httpd -p 5000 -h /tmp; for n in 1 2 3 4 5 6; do wget -qO- http://db:5000/starts; done"
+    said = project.dms("run", "--service", "db", "--deployment", "daily", "--rm", "--", "sh", "-c", script)
+    assert said == "start\n" * 6
+
+
+def test_somebody_else_cannot_join_the_network_of_a_deployment(project: Project) -> None:
+    site = project.site
+    site.cli("user", "add", "intruder", "--role", "deployer")
+    token = site.json("user", "token", "intruder")["token"]
+    tree = ensemble("wget -qO- http://db:5000/starts", kind="task")
+    (spec,) = tree["allocations"].values()
+    spec["execution"]["deployment_network"] = site.read("/deployments/daily/")["id"]
+    done = site.cli(
+        "--url",
+        site.url,
+        "--token",
+        token,
+        "deploy",
+        "-f",
+        "-",
+        "--wait",
+        stdin=json.dumps(tree),
+        check=False,
+    )
+    assert done.returncode == 1
+    assert "its owner has no deployment" in done.stdout
+
+
+def test_following_goes_on_over_a_restart_in_order_an_update_and_a_stop(project: Project) -> None:
+    with following(project) as every, following(project, "web") as one:
+        assert every.stdout is not None and one.stdout is not None
+        assert {every.stdout.readline(), every.stdout.readline()} == {"db  | db start 1\n", "web | web one\n"}
+        assert one.stdout.readline() == "web one\n"
+        project.dms("restart", "--wait")
+        rows = project.settled()
+        assert [row["attempt"] for row in rows.values()] == [2, 2]
+        assert rows["db"]["up_at"] < rows["web"]["started_at"]
+        assert [every.stdout.readline() for _ in "12"] == ["db  | db start 2\n", "web | web one\n"]
+        project.dms("apply", GREETING="two")
+        assert every.stdout.readline() == "web | web two\n"
+        assert [one.stdout.readline() for _ in "12"] == ["web one\n", "web two\n"]
+        project.settled()
+        project.dms("stop", "web", "--wait")
+        assert (one.stdout.read(), one.wait(60)) == ("", 0)
+        project.dms("start", "web")
+        assert every.stdout.readline() == "web | web two\n"
+        project.dms("stop", "--wait")
+        assert (every.stdout.read(), every.wait(60)) == ("", 0)
+
+
+def test_a_one_off_starts_what_its_service_depends_on(project: Project) -> None:
+    assert project.site.read("/deployments/daily/")["status"] == "Completed"
+    said = project.dms("run", "--service", "migrate", "--", "wget", "-qO-", "http://db:5000/starts")
+    assert said == "start\n" * 3
+    assert {name: row["status"] == "running" for name, row in project.rows().items()} == {
+        "db": True,
+        "web": False,
+    }
+
+
+def test_deleting_with_volumes_spares_external_ones_and_those_of_others(project: Project) -> None:
+    site = project.site
+    tree = ensemble("true", kind="task")
+    (spec,) = tree["allocations"].values()
+    spec["volume"] = [{"type": "local", "src": "daily-shared", "mount_destination": "/s"}]
+    reached(site, deploy(site, tree, Name="neighbour"), "Completed")
+
+    def volumes() -> set[str]:
+        return {one["Name"] for one in site.ask("/dms/node/volume/list")["Volumes"] if "daily" in one["Name"]}
+
+    assert "only a Completed or Failed" in project.dms("delete", "--volumes", code=1)
+    assert "would be deleted with its files" in project.dms("delete", "--stop", "--volumes", "--dry-run")
+    assert volumes() == {"daily_data", "daily_notes", "daily-shared", "daily-theirs"}
+    said = project.dms("delete", "--stop", "--volumes")
+    fates = {line.split()[2]: line.partition(") ")[2] for line in said.splitlines() if "the volume" in line}
+    assert fates["daily_data"] == fates["daily_notes"] == "is deleted with its files"
+    assert fates["daily-theirs"] == "stays: it is external"
+    assert fates["daily-shared"].startswith("stays: neighbour (")
+    assert volumes() == {"daily-shared", "daily-theirs"}
+    assert not site.read("/deployments/", search="daily")["items"]

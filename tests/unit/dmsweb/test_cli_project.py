@@ -1,0 +1,93 @@
+"""The command line takes the project from the folder as `deploy` does, and validates compose files."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+
+from capabilities.rules.refusal import not_found
+from deployments.ensemble.parse import parse
+from deployments.rules.names import name_of
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.project import meant, meant_with_services
+from dmsweb.cli.deployment.source import Source, text_of
+from dmsweb.cli.main import run
+
+SERVICES = "services:\n  web: {image: shop}\n  tool: {image: shop, profiles: [tools]}\n"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    made = tmp_path / "My Shop"
+    (made / "src").mkdir(parents=True)
+    (made / "compose.yaml").write_text(SERVICES)
+    monkeypatch.chdir(made)
+    monkeypatch.setenv("DMS_HOME", str(tmp_path / "home"))
+    return made
+
+
+@pytest.mark.parametrize(
+    ("files", "inside", "name"),
+    [
+        ({}, "", "myshop"),
+        ({}, "src", "myshop"),
+        ({"compose.override.yaml": "name: ${WHO:-named}"}, "", "named"),
+        ({".env": "COMPOSE_PROJECT_NAME=outer"}, "src", "outer"),
+        ({".env": "COMPOSE_PROJECT_NAME=outer", "src/.env": "COMPOSE_PROJECT_NAME=inner"}, "src", "inner"),
+        ({".env": "COMPOSE_FILE=src/other.yaml", "src/other.yaml": SERVICES}, "", "src"),
+        ({".env": "COMPOSE_PROJECT_NAME=магазин"}, "", "web"),
+    ],
+)
+def test_the_folder_means_the_name_that_deploy_gives(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], inside: str, name: str
+) -> None:
+    for file, text in files.items():
+        (folder / file).write_text(text)
+    monkeypatch.chdir(folder / inside)
+    deployed = parse(text_of(Session(), Source(()), strict=False)[0]).required()
+    assert meant(Session(), "") == name_of(deployed) == name
+
+
+def test_a_folder_without_a_project_asks_for_a_name(folder: Path) -> None:
+    (folder / "compose.yaml").unlink()
+    with pytest.raises(click.UsageError, match="name the deployment"):
+        meant(Session(), "")
+
+
+def test_a_word_is_a_service_only_if_no_deployment_has_that_name() -> None:
+    class WithTool(Session):
+        def deployment(self, key: str) -> dict[str, Any]:
+            if key != "tool":
+                raise not_found("deployment", key)
+            return {}
+
+    assert meant_with_services(WithTool(), ["web", "tool"]) == ("myshop", ("web", "tool"))
+    assert meant_with_services(WithTool(), ["web-2~3"]) == ("myshop", ("web-2~3",))
+    assert meant_with_services(WithTool(), ["tool", "web"]) == ("tool", ("web",))
+    assert meant_with_services(WithTool(), ["other"]) == ("other", ())
+
+
+def test_validate_takes_the_compose_file_of_the_folder(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["validate", "--strict"]) == run(["validate", "compose.yaml", "--profile", "tools"]) == 0
+    assert (
+        capsys.readouterr().out == "compose.yaml: valid, 1 allocation\ncompose.yaml: valid, 2 allocations\n"
+    )
+
+
+def test_validate_names_the_file_and_line_of_a_fault(
+    folder: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (folder / "compose.override.yaml").write_text("services:\n  web:\n    enviroment: {A: b}\n")
+    assert run(["validate"]) == 1
+    assert capsys.readouterr().out.startswith("compose.override.yaml:3:5: error: services.web.enviroment")
+
+
+def test_what_differs_from_compose_is_a_warning(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    (folder / "compose.yaml").write_text(SERVICES + "networks: {lan: {driver: macvlan}}\n")
+    assert run(["validate", "--json", "--strict"]) == 1
+    document = json.loads(capsys.readouterr().out)
+    assert (document["valid"], [one["line"] for one in document["warnings"]]) == (True, [4])
