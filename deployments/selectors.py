@@ -293,6 +293,9 @@ def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) 
     """
     rows = list(deployment.allocations.all())
     own, marked, number = name.partition("~")
+    if marked and replaced:
+        # A version may have dropped its allocation, or put that on another ensemble node.
+        rows += deployment.instances.filter(current=False).defer("spec")
     match = next((row for row in rows if own in {str(row), row.name, row.public_id}), None)
     if not name and len(rows) == 1:
         match = rows[0]
@@ -304,7 +307,9 @@ def allocation_of(deployment: Deployment, name: str, *, replaced: bool = False) 
         )
     if match is None:
         refusal = not_found("allocation", name or "(none given)")
-        refusal.hint = "one of: " + (", ".join(map(str, rows)) or "none, the deployment was not placed")
+        refusal.hint = "one of: " + (
+            ", ".join(dict.fromkeys(map(str, rows))) or "none, the deployment was not placed"
+        )
         raise refusal
     if not (match.current or replaced):
         raise Refusal(

@@ -10,12 +10,14 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from django.db.models import QuerySet
+
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import runtime_of
 from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.predecessors import verified_predecessors
+from deployments.bids.services.predecessors import verified_outdated, verified_predecessors
 from deployments.engine import instances
 from deployments.engine.wishes import reopen
 from deployments.ensemble.model import Ensemble
@@ -32,6 +34,9 @@ from deployments.services.timeline import record
 from deployments.version.selectors import ensembles_of
 from deployments.version.services import version_add, version_create
 from deployments.volume.remote.selectors import demand_stored
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.succession import excess, larger
+from node.machine.services.ledger import lenders_of
 from node.models import Node
 
 
@@ -57,14 +62,23 @@ def admit(
     chosen = bids.Chosen(asked.ensemble_id, nonce, {nodes[one.name]: one.peer for one in held})
     providers, request = bids.bids_take(invoker, chosen, bid_for, now)
     demand_stored(invoker, asked.volumes)
-    lasts_s, kept = runtime_of(request.request), []  # the ensemble does not say how long it lasts
+    lasts_s = runtime_of(request.request)  # the ensemble does not say how long it lasts
+    change, staying, going = verified_outdated(request), [], []
     if deployment is not None:
         _refuse_unreportable(deployment, held)
-        kept = _kept(deployment)
+        kept = list(_kept(deployment))
+        staying = ensembles_of(row for row in kept if row.pk not in change.outdated)
+        going = ensembles_of(row for row in kept if row.pk in change.outdated)
         lasts_s = _announced_s(deployment) or lasts_s
-    demand = _demand([*kept, bid_for], lasts_s)
+    demand = _demand([*staying, bid_for], lasts_s)
     predecessors = verified_predecessors(request, asked.person)
     enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
+    if deployment is not None and going:
+        # The job counts with the larger of both versions, so it cannot heap up instances by calling them outdated.
+        before = sum_of(_demand([*staying, *going], None).parts)
+        demand = replace(demand, parts=(larger(before, sum_of(demand.parts)),))
+        if excess(before, sum_of(demand_in(deployment).parts)) != Resources():
+            enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
     if deployment is None:
         deployment = _create(invoker, asked, ensemble, next(iter(providers.values())), now)
     else:
@@ -75,7 +89,8 @@ def admit(
     deployment.save(update_fields=["attempt", "predecessors", "demand", "only_tasks"])
     # The levels of `depends_on` also count the allocations that run already.
     placed = replace(ensemble, nodes=bid_for.nodes)
-    commit_placement(deployment, placed, providers, None, attempts={one.name: one.attempts for one in held})
+    attempts = {one.name: one.attempts for one in held}
+    commit_placement(deployment, placed, providers, None, attempts=attempts, change=change)
     until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
     Job.objects.filter(pk=deployment.pk).update(committed_until=until)
     record(deployment, EventKind.COMMIT, f"committed for {invoker}", actor=invoker.did)
@@ -107,9 +122,22 @@ def go_on(deployment: Deployment, asked: PartOf, now: datetime) -> None:
     deployment.save(update_fields=["deadline_at", "person"])
 
 
+def refuse_early(rows: Sequence[Allocation]) -> None:
+    """Raise Refusal if instances are to run in room that they have borrowed from others which are not retired."""
+    lenders = lenders_of([row.pk for row in rows if row.in_way])
+    if lender := Allocation.objects.filter(pk__in=lenders).exclude(desired=Desired.RETIRE).first():
+        detail = f"{lender.instance_name} still holds the room of an instance that is to run"
+        raise Refusal("room_borrowed", detail, status=409, hint="retire it first")
+
+
 def recount(deployment: Deployment) -> None:
-    """Let a job count for its site's quota with the instances that are not retired."""
-    deployment.demand = _demand(_kept(deployment), deployment.demand.get(LASTS)).document()
+    """Let a job count for its site's quota with the instances that are not retired, and with no more than before."""
+    demand = _demand(ensembles_of(_kept(deployment)), deployment.demand.get(LASTS))
+    left = sum_of(demand.parts)
+    # In the middle of an update, it has instances of two versions.
+    if (twice := excess(left, sum_of(demand_in(deployment).parts))) != Resources():
+        demand = replace(demand, parts=(excess(left, twice),))
+    deployment.demand = demand.document()
     deployment.save(update_fields=["demand"])
 
 
@@ -118,8 +146,8 @@ def _announced_s(deployment: Deployment) -> float | None:
     return deployment.demand.get(LASTS) if deployment.completed_at is None else None
 
 
-def _kept(deployment: Deployment) -> list[Ensemble]:
-    return ensembles_of(deployment.instances.exclude(desired=Desired.RETIRE).only("name", "version", "round"))
+def _kept(deployment: Deployment) -> QuerySet[Allocation]:
+    return deployment.instances.exclude(desired=Desired.RETIRE).only("name", "version", "round")
 
 
 def _demand(ensembles: Iterable[Ensemble], lasts_s: float | None) -> Demand:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
 from django.db import transaction
 
 from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
-from deployments.bids.services.predecessors import beside_own, replaced_by
+from deployments.bids.services.predecessors import Change, beside_own, replaced_by
 from deployments.engine.facts import Bidding, Facts, Machine, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -18,7 +20,6 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.services.choice import round_decide
 from deployments.placement.services.commit import commit_placement
-from deployments.placement.services.neighbours import Change
 from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
@@ -48,6 +49,20 @@ def change_in(facts: Facts) -> Change:
         if one.retired or (facts.outdated(one) and one.name not in facts.held_back)
     )
     return Change(frozenset(going), back=facts.update is not None and facts.update.back)
+
+
+def request_in(facts: Facts, deployment: Deployment, ensemble: Ensemble, nodes: Sequence[str]) -> Requested:
+    """Return the bid request for these ensemble nodes, in which what gives way counts as free."""
+    requested = request_of(deployment, ensemble, nodes)
+    if not facts.live:
+        return requested
+    change, there = change_in(facts), dict[str, OutdatedThere]()
+    for one in facts.live:
+        if one.site and one.key in change.outdated and not facts.whole(one):
+            named = there.setdefault(one.site, {"Instances": [], "Back": change.back})
+            named["Instances"].append(f"{one.name}~{one.round}")
+    here = beside_own(requested, deployment.owner_id, deployment.pk, replaced_by(deployment), change.outdated)
+    return replace(here, outdated=there)
 
 
 class Bidder:
@@ -155,10 +170,7 @@ class Bidder:
             nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
         deployment.attempt += 1
         Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
-        requested = request_of(deployment, ensemble, nodes)
-        if facts.live:
-            before, outdated = replaced_by(deployment), change_in(facts).outdated
-            requested = beside_own(requested, deployment.owner_id, deployment.pk, before, outdated)
+        requested = request_in(facts, deployment, ensemble, nodes)
         request, answers = rounds.round_open(deployment, requested, self._usage, now, ahead)
         if request.closed_at is None:
             wake(rounds.COLLECT, request.pk, queue=NETWORK)

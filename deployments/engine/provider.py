@@ -165,7 +165,8 @@ def _take_wishes(
         if desired in states.UNWANTED:
             allocations_stop(changed, desired, f"asked for by {invoker}")
         elif desired is Desired.RUN:
-            promise_again(deployment, list(changed.select_related("node")), now)
+            admission.refuse_early(listed := list(changed.select_related("node")))
+            promise_again(deployment, listed, now)
             instances.run_beside(deployment, changed)
             instances.give_environment(changed.filter(execution_id=""), asked.environment)
         else:

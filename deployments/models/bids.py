@@ -30,6 +30,11 @@ class BidRequest(models.Model):
     )
     round = models.BigIntegerField(default=1, help_text="The request's Nonce.")
     request = models.JSONField(help_text="EnsembleBidRequest as it goes over the wire.")
+    outdated = models.JSONField(
+        default=dict,
+        blank=True,
+        help_text="DID of a site to the member `Outdated`, which only that site gets.",
+    )
     asked = models.JSONField(default=list, blank=True, help_text="DIDs of the sites that it was sent to.")
     unanswered = models.JSONField(
         default=dict, blank=True, help_text="DID of a site to why it has not answered."

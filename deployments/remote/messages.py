@@ -47,6 +47,17 @@ def unusable(why: str) -> Refusal:
     return Refusal("bad_answer", f"its answer cannot be used: {why}"[:500], status=502)
 
 
+class Outdated(Message):
+    """The instances that a site runs for an ensemble, and that give way to those of a bid request."""
+
+    instances: list[Annotated[str, Field(max_length=300, pattern=TEXT)]] = Field(
+        alias="Instances", max_length=INSTANCES_MAX, description="Each as NAME~ROUND."
+    )
+    back: bool = Field(
+        False, alias="Back", description="The update goes back, so `rollback` gives the order."
+    )
+
+
 class BidRequestMessage(Message):
     """The original's EnsembleBidRequest, with the further members from `Price` on."""
 
@@ -74,6 +85,11 @@ class BidRequestMessage(Message):
         alias="Person",
         pattern=f"^({KEY_PATTERN})?$",
         description="Whose predecessors they are, as in a commit.",
+    )
+    outdated: Outdated | None = Field(
+        None,
+        alias="Outdated",
+        description="Instances of this ensemble whose room and ports count as free for it.",
     )
 
 

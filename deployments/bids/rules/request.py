@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
-from typing import Any, Final
+from typing import Any, Final, TypedDict
 from uuid import UUID
 
 from capabilities.rules.refusal import Reason, Refusal
@@ -163,6 +163,13 @@ class RequestedNode:
         )
 
 
+class OutdatedThere(TypedDict):
+    """The member `Outdated` of a bid request: the instances as `NAME~ROUND`, and whether the update goes back."""
+
+    Instances: list[str]
+    Back: bool
+
+
 @dataclass(frozen=True, slots=True)
 class Requested:
     """The content of a bid request. `price` is the offered price per hour, None if there is none.
@@ -170,6 +177,7 @@ class Requested:
     `lasts_s`: the seconds after which everything has ended, None if nobody knows. Only who ends soon enough may start
     before the deployments that wait in a provider's queue. `claimant`: for whom this site's nodes seek room; it is not
     part of the message. Nor are `kept_ports`: the node, ensemble node and port for each that its instances keep.
+    `outdated` has the member `Outdated` for each other site with instances that give way.
     """
 
     nodes: tuple[RequestedNode, ...]
@@ -178,6 +186,7 @@ class Requested:
     lasts_s: float | None = None
     claimant: Claimant = ANYBODY
     kept_ports: frozenset[tuple[UUID, str, int]] = frozenset()
+    outdated: Mapping[str, OutdatedThere] = field(default_factory=dict)
 
     @classmethod
     def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from django.db.models import OuterRef, Q, Subquery
 
 from capabilities.models import Identity
-from deployments.bids.rules.request import PREDECESSORS_MAX, Requested
+from deployments.bids.rules.request import PREDECESSORS_MAX, OutdatedThere, Requested
 from deployments.models import Allocation, AllocationSample, BidRequest, Deployment
 from deployments.rules import states
 from node.machine.rules.resources import Gpu, Resources
@@ -17,8 +17,20 @@ from node.machine.rules.succession import Claimant, Holder, Predecessors
 from node.models import Peer
 from node.volume.people import person_key
 
-# The first release whose bid request has the members `Predecessors` and `Person`.
+# The first release whose bid request has the members `Predecessors`, `Person` and `Outdated`.
 PREDECESSORS_SINCE: Final = "0.3.0"
+OUTDATED: Final = "Outdated"
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The keys of a deployment's instances that give way to its new ones, and whether the update goes `back`."""
+
+    outdated: frozenset[str] = frozenset()
+    back: bool = False
+
+
+NO_CHANGE: Final = Change()
 
 
 def replaced_by(deployment: Deployment) -> list[str]:
@@ -91,19 +103,38 @@ def predecessors_at(owner: Identity, predecessors: Collection[str], peer: Peer) 
     return {"Predecessors": ids, "Person": person_key(owner.did, peer.did)} if ids else {}
 
 
+def outdated_at(outdated: Mapping[str, OutdatedThere], peer: Peer) -> dict[str, OutdatedThere]:
+    """Return the member of a bid request that names the outdated instances on a site, if that has and knows any."""
+    return {OUTDATED: outdated[peer.did]} if peer.did in outdated and peer.reaches(PREDECESSORS_SINCE) else {}
+
+
 def predecessors_named(request: BidRequest, peer: Peer) -> dict[str, Any]:
-    """Return `predecessors_at` for a bid request of this site. Gossip never has these members."""
-    deployment = request.deployment
+    """Return `predecessors_at` and `outdated_at` for a bid request of this site. Gossip never has these members."""
+    deployment, outdated = request.deployment, outdated_at(request.outdated, peer)
     if deployment is None or not (predecessors := replaced_by(deployment)):
-        return {}
-    return predecessors_at(deployment.owner, predecessors, peer)
+        return outdated
+    return predecessors_at(deployment.owner, predecessors, peer) | outdated
 
 
 def sites_with_predecessors(request: BidRequest, peers: Sequence[Peer]) -> set[str]:
-    """Return the DIDs of those among `peers` for which a bid request of this site names predecessors."""
+    """Return the DIDs of those among `peers` for which a bid request of this site names what it replaces."""
     named = replaced_by(request.deployment) if request.deployment else []
-    sites = set(Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True))
+    sites = {
+        *Allocation.objects.filter(deployment__in=named).values_list("node__site", flat=True),
+        *request.outdated,
+    }
     return {peer.did for peer in peers if peer.did in sites and predecessors_named(request, peer)}
+
+
+def verified_outdated(request: BidRequest) -> Change:
+    """Return the instances that a received request names as outdated, of the asking site's own job of that ensemble."""
+    named: OutdatedThere | None = request.request.get(OUTDATED)
+    if not named or not request.site:
+        return NO_CHANGE
+    rows = Allocation.objects.filter(deployment=request.ensemble_id, deployment__site=request.site)
+    live = rows.exclude(status__in=states.ALLOCATION_TERMINAL).values_list("pk", "name", "round")
+    names = set(named["Instances"])
+    return Change(frozenset(key for key, name, number in live if f"{name}~{number}" in names), named["Back"])
 
 
 def verified_predecessors(request: BidRequest, person: str) -> list[str]:

@@ -64,6 +64,7 @@ def round_open(
         ensemble_id=deployment.pk,
         round=deployment.attempt,
         request=requested.document(deployment.pk, deployment.attempt),
+        outdated=dict(requested.outdated),
         asked=asked,
         unanswered=silent,
         closed_at=None if others else now,

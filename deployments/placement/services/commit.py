@@ -13,13 +13,13 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import named_ports, needed
-from deployments.bids.services.predecessors import claimant_of
+from deployments.bids.services.predecessors import NO_CHANGE, Change, claimant_of
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
-from deployments.placement.services.neighbours import NO_CHANGE, Change, Neighbours, Placed
+from deployments.placement.services.neighbours import Neighbours, Placed
 from deployments.rules import states
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired

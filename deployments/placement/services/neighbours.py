@@ -9,6 +9,7 @@ from typing import Final
 from uuid import UUID
 
 from deployments.bids.rules.request import needed
+from deployments.bids.services.predecessors import Change
 from deployments.ensemble.model import START_FIRST, AllocationSpec, Ensemble, PortSpec
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL
@@ -20,17 +21,6 @@ from node.volume.people import keeper
 NO_ROOM: Final = "its node has no room for both"
 PORT: Final = "only one instance can hold its public port"
 VOLUME: Final = "only one instance may write to its volume"
-
-
-@dataclass(frozen=True, slots=True)
-class Change:
-    """The keys of the instances that give way to the new ones, and whether the update goes `back`."""
-
-    outdated: frozenset[str] = frozenset()
-    back: bool = False
-
-
-NO_CHANGE: Final = Change()
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ LONGEST: Final = {
     "priv_addr": 64,
     "exposed": 200,
     "health": 9,
+    "gap": 120,
 }
 COUNT_MAX: Final = 2**31 - 1
 # Attempts are counted on, also by other sites, so they stay far below what a column holds.
@@ -76,6 +77,8 @@ class InstanceReport:
     given_back: str = ""  # why the provider has retired it
     ports: tuple[int, ...] = ()
     host: str = ""
+    in_way: tuple[str, ...] = ()  # the allocations whose outdated instances have to end before it starts
+    gap: str = ""  # why
     tells_up: bool = True  # release 0.1 does not
 
     @classmethod
@@ -85,7 +88,7 @@ class InstanceReport:
         def text(name: str) -> str:
             return str(body.get(name) or "").replace("\x00", "")[: LONGEST.get(name, TEXT_MAX)]
 
-        code, ports = body.get("exit_code"), body.get("ports")
+        code, ports, in_way = body.get("exit_code"), body.get("ports"), body.get("in_way")
         observed = Observed(
             status=text("status") if text("status") in tuple(AllocationStatus) else "",
             reason=text("reason"),
@@ -119,6 +122,8 @@ class InstanceReport:
             given_back=text("given_back"),
             ports=tuple(map(_count, ports)) if isinstance(ports, list) else (),
             host=text("host")[:255],
+            in_way=tuple(one for one in in_way if isinstance(one, str)) if isinstance(in_way, list) else (),
+            gap=text("gap"),
             tells_up="up_at" in body,
         )
 
@@ -133,6 +138,8 @@ class InstanceReport:
                 "given_back": self.given_back,
                 "ports": list(self.ports),
                 "host": self.host,
+                "in_way": list(self.in_way),
+                "gap": self.gap,
             }
         return body
 

@@ -90,6 +90,7 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
         (row.name, row.round): row
         for row in instances_of(part).exclude(over).select_related("node").defer("spec")
     }
+    names = {name for name, _ in rows}
     started, changed, ended, strays = [], False, False, False
     job = JobReport(report.status, report.reason, report.lease_over)
     for one in report.instances():
@@ -99,7 +100,7 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
             before = row.started_at, row.ended_at
             changed |= _taken(part.deployment, row, observed)
             if one.round is not None and row.status not in ALLOCATION_TERMINAL:
-                changed |= _ports_taken(row, one, now)
+                changed |= _ports_taken(row, one, now) | _way_taken(row, one, names)
             started += [row] if row.started_at not in (None, before[0]) else []
             ended |= row.ended_at != before[1]
         wanted_here = row is not None and wish_sent(Desired(row.desired), row.status) in states.WANTED
@@ -193,6 +194,13 @@ def _ports_taken(row: Allocation, one: InstanceReport, now: datetime) -> bool:
             )
         return row.desired == Desired.HOLD
     return (ports, host) != (row.ports, row.host) and bool(rows.update(ports=ports, host=host))
+
+
+def _way_taken(row: Allocation, one: InstanceReport, names: set[str]) -> bool:
+    """Store what the site has found in the way of an instance. It has no say about `names` that it does not run."""
+    in_way = sorted(names.intersection(one.in_way))
+    rows = Allocation.objects.filter(pk=row.pk)
+    return (in_way, one.gap) != (row.in_way, row.gap) and bool(rows.update(in_way=in_way, gap=one.gap))
 
 
 def ports_of(row: Allocation, public: Iterable[int]) -> list[dict[str, Any]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -15,7 +14,7 @@ from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import Requested
 from deployments.bids.services.locks import bid_unlock, lock_s
-from deployments.bids.services.predecessors import claimant_for, verified_predecessors
+from deployments.bids.services.predecessors import beside_own, verified_outdated, verified_predecessors
 from deployments.bids.services.rounds import own_answers, own_nodes
 from deployments.models import Bid, BidRequest
 from deployments.queue.services.queue import ahead_of
@@ -39,7 +38,7 @@ def request_answer(
     ensemble_id, nonce = str(document["ID"]), int(document["Nonce"])
     row = BidRequest(site=invoker.did, ensemble_id=ensemble_id, round=nonce, request=dict(document))
     predecessors = verified_predecessors(row, str(document.get("Person", "")))
-    requested = replace(requested, claimant=claimant_for(invoker.pk, ensemble_id, predecessors))
+    requested = beside_own(requested, invoker.pk, ensemble_id, predecessors, verified_outdated(row).outdated)
     # Work of other sites comes after the deployments that wait here, like any that does not queue.
     parts = tuple(part for node in requested.nodes for part in node.parts)
     ahead = ahead_of(host_node(), Demand(parts, lasts_s=requested.lasts_s), owner=None)

@@ -73,6 +73,8 @@ def _instance(row: Allocation, job: Job, host: str) -> InstanceReport:
         given_back=row.desired_why if row.desired == Desired.RETIRE else "",
         ports=tuple(port.public for port in row.bindings),
         host=host,
+        in_way=tuple(row.in_way),
+        gap=row.gap,
     )
 
 

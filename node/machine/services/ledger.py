@@ -57,6 +57,7 @@ __all__ = [
     "free_now",
     "keep",
     "ledger",
+    "lenders_of",
     "lock",
     "release",
 ]  # fmt: skip
@@ -229,7 +230,7 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
                 status=409,
                 hint="commit it again",
             )
-        if lenders := _lenders_of(locked, now):
+        if lenders := _still_holding(locked, now):
             raise Refusal(
                 "room_borrowed",
                 f"{allocation_id} cannot start: {', '.join(lenders)} still holds its room",
@@ -239,7 +240,7 @@ def allocate(allocation_id: str, *, now: datetime | None = None) -> None:
         line.update(**started)
 
 
-def _lenders_of(line: Reservation, now: datetime) -> list[str]:
+def _still_holding(line: Reservation, now: datetime) -> list[str]:
     """Return the deployments and the instances that still hold the room of a line, as people know them."""
     if not line.predecessors and not line.lenders:
         return []
@@ -253,6 +254,13 @@ def _lenders_of(line: Reservation, now: datetime) -> list[str]:
             for deployment, key in held.values_list("deployment_id", "allocation_id")
         }
     )
+
+
+def lenders_of(allocation_ids: Iterable[str]) -> list[str]:
+    """Return the allocations of their own deployment in whose room these still wait."""
+    named = Reservation.objects.filter(allocation_id__in=allocation_ids).values_list("lenders", flat=True)
+    lines = Reservation.objects.filter(pk__in={pk for lenders in named for pk in lenders})
+    return list(lines.values_list("allocation_id", flat=True))
 
 
 def keep(allocation_ids: Iterable[str]) -> None:

@@ -190,7 +190,7 @@ def test_an_addition_does_not_extend_the_time_that_a_job_has_announced(site: Orc
 @pytest.mark.parametrize("deadline", ["9999-12-31T23:59:59-23:00", "0001-01-01T00:00:00+23:00"])
 def test_a_deadline_holds_room_no_longer_than_this_site_allows(site: Orchestrator, deadline: str) -> None:
     site.hold("one", deadline=deadline)
-    site.wish("standby", "one").send()
+    site.wish("run", "one").send()
     most = timedelta(seconds=NUMBERS.deployment_deadline_max_s + NUMBERS.commit_lifetime_s)
     assert timezone.now() < Reservation.objects.get().expires_at <= timezone.now() + most
 

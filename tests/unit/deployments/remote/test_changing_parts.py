@@ -14,7 +14,7 @@ from capabilities.models import Anchor
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_peer
 from deployments import removal
-from deployments.bids.services.rounds import refusers
+from deployments.bids.services.rounds import refusers, request_for
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_restart_ask, allocation_start_ask, allocation_stop_ask
 from deployments.entry.behaviors import secrets
@@ -46,6 +46,7 @@ from tests.unit.deployments.played_site import (
     take_work,
     whole_only,
 )
+from tests.unit.deployments.updating import changed
 from tests.unit.node.doorway import House
 from workers.remote.results import OfSite
 
@@ -419,3 +420,39 @@ def test_a_start_takes_back_the_stop_of_the_last_instance(here: House, there: Pr
     steps(deployment)
     row = Allocation.objects.get()
     assert (again(deployment).status, row.status, row.attempt) == (states.RUNNING, "running", 2)
+
+
+def updated(deployment: Deployment) -> BidRequest:
+    """Change the service `one` of the `pair`, and collect the bids for that."""
+    allocations = {"one": world.allocation("service", execution={"type": "process", "cmd": ["new"]})}
+    nodes = {"n": {"allocations": ["one"], "failure_recovery": "redeploy"}, "m": {"allocations": ["two"]}}
+    changed(deployment, {"allocations": allocations | {"two": world.allocation("service")}, "nodes": nodes})
+    deployment_advance(deployment.pk)
+    return bids_in(deployment)
+
+
+def test_only_a_direct_request_to_its_site_names_an_outdated_instance(pair: Deployment) -> None:
+    request, peer = updated(pair), Peer.objects.get()
+    told = {"Outdated": {"Instances": ["one~1"], "Back": False}}
+    assert request_for(request, peer) == request.request | told
+    assert "Outdated" not in request.request  # which is what gossip publishes
+    peer.version = WHOLE
+    assert request_for(request, peer) == request.request
+
+
+def test_an_instance_waits_for_what_its_site_has_found_in_its_way(pair: Deployment, there: Provider) -> None:
+    updated(pair)
+    steps(pair)
+    there.prepared = True
+    report = there.report(pair.pk)
+    [new] = (one for one in report["Allocations"] if one["round"] == 2)
+    new |= {"in_way": ["one", "elsewhere", 7], "gap": "no room"}
+    reports(there, pair, report)
+    deployment_advance(pair.pk)
+    row = Allocation.objects.get(round=2)
+    assert (row.in_way, row.gap, row.desired, current("one").desired) == (
+        ["one"],
+        "no room",
+        "standby",
+        "retire",
+    )

@@ -1,0 +1,137 @@
+"""A provider's end of an update: outdated instances lend their room, and two instances of a name may run."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import Requested
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Bid
+from deployments.placement.services.neighbours import NO_ROOM, PORT
+from deployments.quota.services import quota_set, used_by
+from deployments.remote.services import jobs
+from deployments.remote.services.received_requests import request_answer
+from deployments.rules import states
+from node.models import Node, Reservation
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import ID, Orchestrator
+from tests.unit.deployments.updating import played, service, tree
+
+pytestmark = pytest.mark.django_db
+
+
+def running(node: Node, other: Identity, **services: dict[str, Any]) -> Orchestrator:
+    site = Orchestrator(other, node, tree(**services))
+    site.run(*services)
+    return site
+
+
+def standing_by(site: Orchestrator, outdated: str, number: int = 2, **services: dict[str, Any]) -> None:
+    """Place the services of another version, for which the `outdated` instances give way, and prepare them."""
+    site.tree = tree(**services)
+    site.bid(number, *services, Outdated={"Instances": outdated.split(), "Back": False})
+    site.wish("hold", *services, number=number, current=False).send()
+    site.wish("standby", *services, number=number).send()
+    played(site.job)
+
+
+def retire(site: Orchestrator, name: str, number: int = 1) -> Orchestrator:
+    del site.wishes[name, number]
+    return site
+
+
+def cores_used(site: Orchestrator) -> int:
+    return used_by([site.site])[site.site.pk].cpu_centicores
+
+
+def test_two_instances_run_until_the_orchestrator_lets_the_new_one_serve(node: Node, other: Identity) -> None:
+    site = running(node, other, web=service(1))
+    standing_by(site, "web~1", web=service(2))
+    assert site.report()["web", 2].in_way == ()
+    site.wish("run", "web", number=2).send()
+    played(site.job)
+    assert [jobs.instance_of(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [1, 1, 2]
+    assert (site.job.status, site.report()["web", 2].observed.up_at is not None) == (states.RUNNING, True)
+    retire(site, "web").wish("run", "web", number=2, current=True).send()
+    assert [jobs.instance_of(other, ID, 1, f"here.web{mark}").round for mark in ("", "~1", "~2")] == [2, 1, 2]
+    played(site.job)
+    assert (site.job.status, Reservation.objects.get().allocation_id) == (
+        states.RUNNING,
+        site.row("web", 2).pk,
+    )
+
+
+def test_an_instance_on_another_ensemble_node_is_found_before_it_serves(node: Node, other: Identity) -> None:
+    site = running(node, other, web=service(1))
+    site.tree = tree(web=service(2)) | {"nodes": {"renamed": {"allocations": ["web"]}}}
+    site.hold("web", number=2)
+    assert jobs.instance_of(other, ID, 1, "renamed.web~2") == site.row("web", 2)
+
+
+@pytest.mark.parametrize(("more", "gap"), [({"cores": 2}, NO_ROOM), ({"ports": [0]}, PORT)])
+@pytest.mark.parametrize("preferences", [{}, {"lock_bids": 60}])
+def test_the_report_says_what_is_in_the_way_and_the_start_waits_for_its_end(
+    node: Node, other: Identity, more: dict[str, Any], gap: str, preferences: dict[str, int]
+) -> None:
+    Node.objects.update(preferences=preferences)
+    site = running(node, other, web=service(1, **more))
+    standing_by(site, "web~1", web=service(2, **more))
+    old, new = (site.report()["web", number] for number in (1, 2))
+    assert (new.in_way, new.gap, new.ports) == (("web",), gap, old.ports)
+    retire(site, "web").wish("run", "web", number=2, current=True).send()
+    assert not site.row("web", 2).execution_id
+    played(site.job)
+    assert (site.job.status, site.row("web", 2).status) == (states.RUNNING, "running")
+
+
+def test_nothing_runs_in_the_room_of_an_instance_that_is_not_retired(node: Node, other: Identity) -> None:
+    site = running(node, other, web=service(1, cores=2))
+    standing_by(site, "web~1", web=service(2, cores=2))
+    with pytest.raises(Refusal, match="still holds the room"):
+        site.wish("run", "web", number=2).send()
+    deployment_advance(ID)
+    assert site.row("web", 2).desired == "standby"
+
+
+def test_a_site_cannot_call_the_instances_of_another_outdated(node: Node, other: Identity) -> None:
+    running(node, other, web=service(cores=2))
+    asked = Requested.of(world.parse_or_refuse(tree(web=service(cores=2)))[0]).document(ID, 2)
+    asked["Outdated"] = {"Instances": ["web~1"], "Back": False}
+    request_answer(world.make_owner("stranger"), asked, timezone.now())
+    assert Bid.objects.latest("pk").verdict == Bid.Verdict.REFUSED
+    request_answer(other, asked, timezone.now())
+    assert Bid.objects.latest("pk").verdict == Bid.Verdict.OFFERED
+
+
+def test_a_job_counts_for_the_quota_with_the_larger_of_both_versions(node: Node, other: Identity) -> None:
+    quota_set(other, {"cpu_centicores": 75})
+    site = running(node, other, a=service(cores=0.5), b=service(cores=0.25))
+    standing_by(site, "a~1 b~1", a=service(2, cores=0.1), b=service(2, cores=0.5))
+    assert cores_used(site) == 75
+    retire(site, "b").send()
+    assert cores_used(site) == 75
+    retire(site, "a").send()
+    assert cores_used(site) == 60
+
+
+def test_outdated_instances_that_are_never_retired_use_up_the_quota(node: Node, other: Identity) -> None:
+    quota_set(other, {"cpu_centicores": 50})
+    site = running(node, other, a=service(cores=0.5))
+    standing_by(site, "a~1", b=service(cores=0.5))
+    with pytest.raises(Refusal, match="quota"):
+        standing_by(site, "a~1 b~2", 3, c=service(cores=0.5))
+    assert Allocation.objects.count() == 2
+
+
+def test_a_smaller_version_is_taken_although_the_quota_has_shrunk_below_the_former(
+    node: Node, other: Identity
+) -> None:
+    site = running(node, other, web=service(cores=1))
+    quota_set(other, {"cpu_centicores": 50})
+    standing_by(site, "web~1", web=service(cores=0.5))
+    assert site.row("web", 2).prepared_at
