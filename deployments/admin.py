@@ -30,6 +30,7 @@ from deployments.models import (
     Quota,
     Secret,
     Sharing,
+    Update,
     UsageHour,
     Version,
     Visit,
@@ -155,9 +156,28 @@ class AllocationTombstoneAdmin(ReadOnlyAdmin):
 class VersionAdmin(ReadOnlyAdmin):
     """Versions: what people asked for, as they submitted it and as it was parsed."""
 
-    list_display = ["deployment", "number", "author", "created_at"]
+    list_display = ["deployment", "number", "author", "note", "created_at"]
     list_select_related = ["deployment"]
     list_left_out = ("source", "ensemble", *under("deployment", DOCUMENTS))
+    ordering = ["-created_at", "id"]
+    search_fields = ["deployment__name", "deployment__id"]
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Leave out those of deleted deployments."""
+        return super().get_queryset(request).filter(deployment__delete_wanted=False)
+
+
+@admin.register(Update)
+class UpdateAdmin(ReadOnlyAdmin):
+    """Updates: the changes of running deployments from one version to another."""
+
+    list_display = ["deployment", "version", "previous", "state", "reason", "changed_at"]
+    list_filter = ["state"]
+    list_select_related = ["deployment", "version", "previous"]
+    list_left_out = (
+        *under("deployment", DOCUMENTS),
+        *(name for side in ("version", "previous") for name in under(side, ("source", "ensemble"))),
+    )
     ordering = ["-created_at", "id"]
     search_fields = ["deployment__name", "deployment__id"]
 

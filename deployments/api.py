@@ -8,6 +8,7 @@ from typing import Any, ClassVar
 
 from django.db.models import Q, QuerySet
 from django.utils.functional import cached_property
+from drf_spectacular.utils import extend_schema_field
 from rest_framework import serializers, viewsets
 from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
@@ -16,6 +17,8 @@ from rest_framework.response import Response
 from capabilities.caller import identity_of
 from capabilities.paging import under
 from capabilities.rules.refusal import Refusal
+from deployments.change.api import UpdateSerializer
+from deployments.change.selectors import UPDATE, course_of
 from deployments.manifest import manifest_of
 from deployments.messages import PUBLIC_SAYS
 from deployments.models import (
@@ -168,6 +171,14 @@ class DeploymentDetailSerializer(DeploymentSerializer):
         help_text="How its replacement, or that of its former version, stands: other (an id), words. Null without one."
     )
 
+    update = serializers.SerializerMethodField(help_text="The update that is under way; null without one.")  # type: ignore[assignment]
+
+    @extend_schema_field(UpdateSerializer(allow_null=True))
+    def get_update(self, row: Deployment) -> dict[str, Any] | None:
+        """Return the update that is under way."""
+        course = course_of(row)
+        return UpdateSerializer(course).data if course else None
+
     def get_succession(self, row: Deployment) -> dict[str, str] | None:
         """Return how the last replacement stands."""
         succession = succession_of(row, identity_of(self.context["request"]))
@@ -197,6 +208,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
             "unreached",
             "warnings",
             "succession",
+            "update",
             "source",
             "ensemble",
             "manifest",
@@ -224,6 +236,12 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         "stop": Verb("/dms/node/deployment/shutdown"),
         "start": Verb("/dms/node/deployment/start"),
         "restart": Verb("/dms/node/allocation/restart"),
+        "update": Verb(UPDATE),
+        "plan": Verb(f"{UPDATE}/plan"),
+        "rollback": Verb(f"{UPDATE}/rollback"),
+        "promote": Verb(f"{UPDATE}/promote"),
+        "cancel": Verb(f"{UPDATE}/cancel"),
+        "difference": Verb("/dms/node/deployment/info/difference"),
         "partial_update": Verb("/dms/node/deployment/team"),
         "destroy": Verb("/dms/node/deployment/delete"),
     }
@@ -278,7 +296,13 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
     def http_method_not_allowed(self, request: Any, *args: Any, **kwargs: Any) -> Response:
         """Take `OWNER/stop` for a deployment called like an action, if there is one: actions have only POST."""
         name = self.action_map.get("post")
-        meant = {"GET": "retrieve", "HEAD": "retrieve", "PATCH": "partial_update", "DELETE": "destroy"}
+        meant = {
+            "GET": "retrieve",
+            "HEAD": "retrieve",
+            "PUT": "update",
+            "PATCH": "partial_update",
+            "DELETE": "destroy",
+        }
         if self.detail and name and request.method in meant:
             self.kwargs["pk"] = f"{super().key}/{name}"
             if self._exists():

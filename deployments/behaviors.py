@@ -75,6 +75,7 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         now=call.now,
         deadline_s=deadline_s,
         name=request.name,
+        note=request.note,
         queue=request.queue,
         queue_s=request.queue_s,
         max_runtime_s=request.max_runtime_s,

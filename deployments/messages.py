@@ -55,6 +55,7 @@ class NewDeploymentRequest(Message):
         max_length=60,
         description="Name that people see; default: metadata.name of the ensemble.",
     )
+    note: str = Field("", alias="Note", max_length=200, description="A remark for the history.")
     team: str = Field(
         "",
         alias="Team",

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, Q
 
 from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
 from deployments.exec.services import execs_forget
+from deployments.models import Allocation
 from deployments.open.visits import visits_forget
 from deployments.removal import deployments_forget
 from deployments.rules.states import TRANSFER_OPEN
 from deployments.usage.services import usage_sweep
+from deployments.version.services import versions_forget
 
+_PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[Rule] = [
     Swept(
         model="deployments.Deployment",
@@ -34,10 +37,10 @@ RULES: list[Rule] = [
     ),
     Newest(
         model="deployments.BidRequest",
-        why="the newest bidding rounds of each deployment",
+        why="the newest bidding rounds of each deployment, beside those whose bids give the price of what runs",
         per="deployment",
         most=NUMBERS.deployment_rounds_max,
-        only=Q(deployment__isnull=False),
+        only=Q(~Exists(_PLACED), deployment__isnull=False),
     ),
     Aged(
         model="deployments.BidRequest",
@@ -53,11 +56,12 @@ RULES: list[Rule] = [
         most=NUMBERS.bid_requests_kept_of_site,
         only=Q(deployment__isnull=True),
     ),
-    Follows(
+    Swept(
         model="deployments.Version",
-        why="one for each version of a deployment",
-        parent="deployments.Deployment",
+        why="the newest versions of each deployment, and those that an instance, an update or a rollback needs",
+        by=versions_forget,
     ),
+    Follows(model="deployments.Update", why="at most one for each version", parent="deployments.Deployment"),
     Follows(
         model="deployments.Part",
         why="one for each other site whose bids have won",

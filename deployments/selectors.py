@@ -52,6 +52,11 @@ def visible_to(identity: Identity) -> QuerySet[Deployment]:
     return rows if sees_all(identity) else rows.filter(_of(identity, "owner"))
 
 
+def shared_with(identity: Identity) -> Q:
+    """Return the filter for the deployments that others share with an identity, or with one of its teams."""
+    return _of(identity, "owner") & ~Q(owner=identity)
+
+
 def in_queue() -> Q:
     """Return the filter for deployments that wait in a queue, and have not been told to stop."""
     return Q(status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False)

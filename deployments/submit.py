@@ -106,6 +106,7 @@ def deployment_submit(
     now: datetime,
     deadline_s: float | None = None,
     name: str = "",
+    note: str = "",
     queue: bool = False,
     queue_s: float | None = None,
     max_runtime_s: float | None = None,
@@ -149,7 +150,7 @@ def deployment_submit(
         key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
         deployment = Deployment.objects.create(
             id=key,
-            version=version_create(key, 1, config, source=given.text, author=owner.did),
+            version=version_create(key, 1, config, source=given.text, author=owner.did, note=note),
             predecessors=predecessors,
             owner=owner,
             team=team,

@@ -378,6 +378,7 @@ class Numbers(BidNumbers):
     crashed_kept_s: float = 90 * 86_400.0  # the container of a crashed service, after its deployment's end
     deployment_events_max: int = 5_000
     deployment_rounds_max: int = 50
+    versions_max: int = 100  # of each deployment, beside those in use
     attempts_max: int = 1_000
     replaced_instances_max: int = 20  # of each allocation
     exec_sessions_kept: int = 5_000

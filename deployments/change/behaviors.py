@@ -1,51 +1,156 @@
-"""Behaviors that change a deployment. The capability for an update includes those below it."""
+"""Behaviors that change a deployment, and those that show its versions.
+
+A capability includes the paths below it. So whoever may update may also go back, and whoever may read `info` may also
+read the history.
+"""
 
 from __future__ import annotations
 
 from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.change import messages
-from deployments.change.services import change_apply, change_of, lock
+from capabilities.rules.refusal import Refusal
+from deployments.change import messages, selectors
+from deployments.change.outlook import Outlook, demand_price_agreed, outlook_of, outlook_of_first, what_stays
+from deployments.change.services import Change, change_apply, change_of, lock
 from deployments.content.services import Counts
 from deployments.engine.changes import update_cancel, update_promote
 from deployments.messages import DeploymentRequest
+from deployments.models import Deployment, Version
+from deployments.rules import states
+from deployments.rules.names import name_of
+from deployments.secret.services import demand_secrets
 from deployments.selectors import deployment_get
-from deployments.submit import read_given
+from deployments.submit import Given, read_given
+from deployments.version.selectors import ensemble_in
+from deployments.volume.told import volumes_told
 from node.actors.registry import Call, behavior
+
+VOLUMES_STAY = "going back does not undo what was written to volumes"
 
 
 @behavior(
-    "/dms/node/deployment/update",
+    selectors.UPDATE,
     request=messages.UpdateRequest,
     response=messages.UpdateResponse,
     changes=True,
     max_ahead_s=NUMBERS.deployment_deadline_max_s,
 )
 def deployment_update(call: Call, request: messages.UpdateRequest) -> messages.UpdateResponse:
-    """Change a deployment to its next version. Only what differs is replaced."""
+    """Change a deployment to its next version. Only what differs is replaced.
+
+    The answer comes when the version has been checked. If it does not get ready, the deployment goes back by itself.
+    """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    given = read_given(request.ensemble, strict=request.strict)
-    change = change_of(
+    change = _forth(call, deployment, read_given(request.ensemble, strict=request.strict), pull=request.pull)
+    return applied(call, change, request)
+
+
+@behavior(
+    f"{selectors.UPDATE}/rollback",
+    request=messages.RollbackRequest,
+    response=messages.UpdateResponse,
+    changes=True,
+)
+def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messages.UpdateResponse:
+    """Make an earlier version the next one. What was written to volumes stays as it is."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    target = _target(deployment, request.to)
+    return applied(call, _back(call, deployment, target), request, f"back to version {target.number}")
+
+
+def _forth(call: Call, deployment: Deployment, given: Given, *, pull: bool) -> Change:
+    counts = Counts.TAGS if pull else Counts.SECRETS
+    return change_of(
         deployment,
         call.invoker,
         given.parsed.required(),
         source=given.text,
         parsed=given.parsed,
-        counts=Counts.TAGS if request.pull else Counts.SECRETS,
+        counts=counts,
     )
+
+
+def _back(call: Call, deployment: Deployment, target: Version) -> Change:
+    return change_of(
+        deployment, call.invoker, ensemble_in(target.pk), source=target.source, counts=Counts.EARLIER_IMAGE
+    )
+
+
+def _target(deployment: Deployment, number: int | None) -> Version:
+    return selectors.version_get(deployment, number) if number else selectors.version_before(deployment)
+
+
+def applied(
+    call: Call, change: Change, asked: messages.ChangeOptions, note: str = ""
+) -> messages.UpdateResponse:
+    """Apply a change as a request asks, and return the answer. `note` says what the site knows about it."""
+    demand_price_agreed(change, agreed=asked.agreed)
     version = change_apply(
-        change, now=call.now, note=request.note, canary=request.canary, deadline_s=request.deadline_s
+        change,
+        now=call.now,
+        note=": ".join(filter(None, (note, asked.note)))[:200],
+        canary=asked.canary,
+        deadline_s=asked.deadline_s,
+        base=asked.base_version,
     )
-    number = (version or deployment.version).number
-    return messages.UpdateResponse(id=deployment.pk, version=number, changed=version is not None)
+    number = (version or change.deployment.version).number
+    return messages.UpdateResponse(id=change.deployment.pk, version=number, changed=version is not None)
 
 
 @behavior(
-    "/dms/node/deployment/update/promote",
-    request=DeploymentRequest,
-    response=messages.UpdateResponse,
-    changes=True,
+    f"{selectors.UPDATE}/plan", request=messages.ChangePlanRequest, response=messages.ChangePlanResponse
+)
+def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> messages.ChangePlanResponse:
+    """Say what a version would change, where there would be a gap, whether it fits, and what it would cost."""
+    if request.ensemble is None:
+        deployment = deployment_get(call.invoker, request.id or request.name, to=call.path)
+        target = _target(deployment, request.to)
+        plan = planned(_back(call, deployment, target))
+        return plan.model_copy(update={"to": target.number, "notes": [*plan.notes, VOLUMES_STAY]})
+    found = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
+    if request.to:
+        raise Refusal(
+            "invalid_request", "To: a version is an ensemble or an earlier one", hint="leave one out"
+        )
+    given = read_given(request.ensemble, strict=request.strict)
+    name = request.name or name_of(given.parsed.required())
+    if found := found or selectors.applied_to(call.invoker, name, call.path):
+        return planned(_forth(call, found, given, pull=request.pull))
+    demand_secrets(call.invoker, given.parsed.required())
+    answer = _answer(name, outlook_of_first(call.invoker, call.node, given, name))
+    volumes = volumes_told(call.invoker, given.parsed.required(), name)
+    return answer.model_copy(update={"notes": [one.sentence for one in volumes]})
+
+
+def planned(change: Change) -> messages.ChangePlanResponse:
+    """Return the plan of a change."""
+    deployment = change.deployment
+    [base] = selectors.entries_of(selectors.listed(deployment.versions.filter(pk=deployment.version_id)))
+    notes = [*(one.sentence for one in change.volumes), *change.notices]
+    if deployment.status in states.TERMINAL:
+        notes.append(f"{deployment.name} has ended, and starts again")
+    elif change.difference and (course := selectors.course_of(deployment)):
+        notes.append(f"this ends the update to version {course.version}, which is {course.state}")
+    known = {"id": deployment.pk, "base": base, "stays": what_stays(change), "notes": notes}
+    return _answer(deployment.name, outlook_of(change)).model_copy(update=known)
+
+
+def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:
+    return messages.ChangePlanResponse(
+        name=name,
+        changed=bool(outlook.difference),
+        difference=outlook.difference,
+        fits=outlook.fits,
+        reasons=list(outlook.reasons),
+        price_before=outlook.price_before.document(),
+        price_after=outlook.price_after.document(),
+        ask=outlook.ask,
+    )
+
+
+@behavior(
+    f"{selectors.UPDATE}/promote", request=DeploymentRequest, response=messages.UpdateResponse, changes=True
 )
 def deployment_promote(call: Call, request: DeploymentRequest) -> messages.UpdateResponse:
     """Let an update go on beyond its canaries."""
@@ -56,14 +161,48 @@ def deployment_promote(call: Call, request: DeploymentRequest) -> messages.Updat
 
 
 @behavior(
-    "/dms/node/deployment/update/cancel",
-    request=DeploymentRequest,
-    response=messages.UpdateResponse,
-    changes=True,
+    f"{selectors.UPDATE}/cancel", request=DeploymentRequest, response=messages.UpdateResponse, changes=True
 )
 def deployment_cancel(call: Call, request: DeploymentRequest) -> messages.UpdateResponse:
-    """Cancel the update that is under way. The deployment goes back to the version before it."""
+    """Cancel the update that is under way. The deployment goes back to the version before it, and keeps running."""
     with transaction.atomic():
         deployment = lock(deployment_get(call.invoker, request.id, to=call.path))
         update_cancel(deployment, actor=call.invoker.did, name=call.invoker.name, now=call.now)
     return messages.UpdateResponse(id=deployment.pk, version=deployment.version.number, changed=True)
+
+
+@behavior(
+    "/dms/node/deployment/info/history", request=messages.HistoryRequest, response=messages.HistoryResponse
+)
+def deployment_history(call: Call, request: messages.HistoryRequest) -> messages.HistoryResponse:
+    """List the versions of a deployment: who applied each one and when, its note, and what has become of it."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    rows = selectors.listed(deployment.versions.order_by("-number"))
+    return messages.HistoryResponse(
+        id=deployment.pk,
+        name=deployment.name,
+        versions=selectors.entries_of(rows[request.offset : request.offset + request.limit]),
+        total=rows.count(),
+    )
+
+
+@behavior(
+    "/dms/node/deployment/info/difference",
+    request=messages.DifferenceRequest,
+    response=messages.DifferenceResponse,
+)
+def deployment_difference(call: Call, request: messages.DifferenceRequest) -> messages.DifferenceResponse:
+    """Return the difference between two versions of a deployment."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    after = selectors.version_get(deployment, request.after or deployment.version.number)
+    before = (
+        selectors.version_get(deployment, request.before)
+        if request.before
+        else selectors.version_below(after)
+    )
+    return messages.DifferenceResponse(
+        id=deployment.pk,
+        before=before.number if before else None,
+        after=after.number,
+        difference=selectors.difference_between(call.invoker, before, after),
+    )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -10,36 +9,46 @@ from django.db import transaction
 
 from capabilities.models import Identity
 from capabilities.rules.full_disk import demand_room
-from capabilities.rules.refusal import not_found
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
 from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.predecessors import replaced_by
+from deployments.change.rights import Bounds, files_hand_over, is_guest
+from deployments.change.rules.difference import Difference, difference
+from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
 from deployments.engine.advance import locked
-from deployments.engine.changes import change_to
+from deployments.engine.changes import change_to, refuse_change
 from deployments.engine.wishes import deployment_start
 from deployments.ensemble import Parsed
 from deployments.ensemble.copies import names_adopted
-from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Version
 from deployments.quota.services import enforce
 from deployments.rules import states
 from deployments.submit import completed, notices_record, refuse_unready
 from deployments.version.selectors import ensemble_in
-from deployments.version.services import next_number, version_create
+from deployments.version.services import version_next
+from deployments.volume.places import names_mounted
+from deployments.volume.services import refuse_second_writer
+from deployments.volume.told import Told, volumes_told
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """An ensemble that has been checked as the next version of a deployment."""
+    """An ensemble that has been checked as the next version of a deployment, and how it differs from the wanted one.
+
+    `volumes` are those that it mounts anew.
+    """
 
     deployment: Deployment
     author: Identity
     ensemble: Ensemble
     source: str
+    difference: Difference
+    volumes: list[Told]
     notices: list[str]
     parsed: Parsed | None
-    # Why allocations change, where their members do not show it.
-    causes: Mapping[str, Sequence[str]]
 
 
 def change_of(
@@ -51,45 +60,86 @@ def change_of(
     parsed: Parsed | None = None,
     counts: Counts = Counts.SECRETS,
 ) -> Change:
-    """Check an ensemble as the next version. Raise Refusal if it could never run."""
-    config, notices = completed(deployment.owner, names_adopted(ensemble, ensemble_in(deployment.version_id)))
-    refuse_unready(deployment.owner, deployment.orchestrator, config)
+    """Check an ensemble as the next version. Raise Refusal if it could never run, or if its author may not write it."""
+    refuse_change(deployment)
+    owner, wanted, guest = deployment.owner, ensemble_in(deployment.version_id), is_guest(deployment, author)
+    ensemble = names_adopted(ensemble, wanted)
+    if guest:
+        files_hand_over(deployment, author, ensemble)
+    config, notices = completed(owner, ensemble)
+    if guest:
+        config = Bounds(deployment, author).demand(ensemble, config)
+    refuse_unready(owner, deployment.orchestrator, config)
+    refuse_second_writer(owner, deployment.name, config, but=[deployment.pk, *deployment.predecessors])
+    known = {name for node in wanted.nodes for name in names_mounted(wanted, node)}
+    volumes = [
+        Told(one.name, one.exists) if guest else one  # the rest speaks of the owner's other volumes
+        for one in volumes_told(owner, config, deployment.name)
+        if one.name not in known
+    ]
     made = revised(deployment, config, counts)
-    return Change(deployment, author, made.ensemble, source, notices, parsed, made.causes)
+    found = with_files(owner, difference(wanted, made.ensemble, causes=made.causes))
+    return Change(deployment, author, made.ensemble, source, found, volumes, notices, parsed)
 
 
 def change_apply(
-    change: Change, *, now: datetime, note: str = "", canary: int = 0, deadline_s: float | None = None
+    change: Change,
+    *,
+    now: datetime,
+    note: str = "",
+    canary: int = 0,
+    deadline_s: float | None = None,
+    base: int | None = None,
 ) -> Version | None:
-    """Make a change the wanted version, and return that; None if nothing differs. An ended deployment starts again."""
+    """Make a change the wanted version, and return that; None if nothing differs. An ended deployment starts again.
+
+    Raise Refusal if the wanted version is no longer the one that the change was checked against, or is not `base`.
+    """
     demand_room()
     author, ensemble = change.author, change.ensemble
     with transaction.atomic():
         deployment = lock(change.deployment)
-        if ensemble_document(ensemble) == deployment.ensemble:
+        if deployment.version_id != change.deployment.version_id:
+            raise _conflict(deployment, change.deployment.version.number)
+        if not change.difference:
             if deployment.status in states.TERMINAL:
                 deployment_start(
                     deployment.pk, actor=author.did, name=author.name, now=now, deadline_s=deadline_s
                 )
             return None
+        if base is not None and base != deployment.version.number:
+            raise _conflict(deployment, base)
         enforce(
             deployment.owner,
             demand_of(ensemble),
             without=deployment.pk,
-            predecessors=deployment.predecessors,
+            predecessors=replaced_by(deployment),
             running_time_s=ensemble.max_runtime_s or None,
         )
-        version = version_create(
-            deployment.pk,
-            next_number(deployment),
-            ensemble,
-            source=change.source,
-            author=author.did,
-            note=note,
-        )
+        version = version_next(deployment, ensemble, source=change.source, author=author.did, note=note)
+        told = [] if deployment.status in states.TERMINAL else change.volumes  # a start tells them itself
         change_to(deployment, version, name=author.name, now=now, canary=canary, deadline_s=deadline_s)
-        notices_record(deployment, change.notices, change.parsed)
+        notices_record(deployment, [*change.notices, *(one.sentence for one in told)], change.parsed)
     return version
+
+
+def _conflict(deployment: Deployment, base: int) -> Refusal:
+    """Return the refusal of a change that was made against another version than the wanted one."""
+    [wanted] = entries_of(listed(deployment.versions.filter(pk=deployment.version_id)))
+    detail = f"the change is based on version {base}, but {deployment.name} is at version {wanted.number}"
+    if base < wanted.number:
+        detail += f", which {wanted.author_name} has applied"
+    old = deployment.versions.filter(number=base).values_list("pk", flat=True).first()
+    if old and (words := difference(ensemble_in(old), ensemble_in(wanted.id)).words):
+        detail += f"; they differ in {words}"
+    return Refusal(
+        "version_conflict",
+        detail,
+        status=409,
+        hint=f"apply again with what you want to keep of: {DMS} history {deployment.pk[:8]} {base} {wanted.number}",
+        version=wanted.number,
+        author=wanted.author_name,
+    )
 
 
 def lock(deployment: Deployment) -> Deployment:

@@ -17,12 +17,11 @@ from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import AllocationSpec
 from deployments.ensemble.names import is_image
 from deployments.ensemble.secrets import LOGIN, filled, named_in
-from deployments.image.rules import ALWAYS, BUILT, ID, NEVER, OWN, Ran
+from deployments.image.rules import ALWAYS, BUILT, ID, NEVER, OWN, PULLED, Ran
 from deployments.outside import OUTSIDE
 from deployments.secret.rules.registries import HUB, registry_of
 from deployments.secret.services import registries_of, values_of
 
-PULLED: Final = "DMS_PULLED"
 DIGEST: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
 

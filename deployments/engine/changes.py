@@ -13,13 +13,14 @@ from deployments.engine import updates
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.plan import OnUpdate
 from deployments.engine.wishes import deployment_start
-from deployments.models import Deployment, Update, Version
+from deployments.models import Allocation, Deployment, Update, Version
 from deployments.open.publishing import publications_follow
 from deployments.rules import states
 from deployments.rules.events import EventKind
-from deployments.rules.states import GOING_BACK, UpdateState
+from deployments.rules.states import GOING_BACK, Desired, UpdateState
 from deployments.services.timeline import announce, record
 from deployments.submit import deadline_seconds
+from deployments.version.selectors import has_run
 
 
 def change_to(
@@ -33,8 +34,52 @@ def change_to(
 ) -> Update | None:
     """Make a new version the wanted one, for the person `name`.
 
-    Return its update. A deployment that launches, or has ended and starts again, has nothing to go back to, and none.
+    Return its update. An ended deployment starts again. One that has never run, or has ended and is only tasks, has
+    nothing to go back to, and no update.
     """
+    refuse_change(deployment)
+    previous, since = deployment.version_id, deployment.attempt
+    if deployment.update_id is not None:
+        before = deployment.updates.get(pk=deployment.update_id)
+        previous, since = before.previous_id, before.round
+        # One that has failed keeps saying so.
+        ending = GOING_BACK.get(UpdateState(before.state), UpdateState.SUPERSEDED)
+        updates.turn(deployment, OnUpdate(before.reason, ending), now)
+    updates.want(deployment, version, now)
+    text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
+    record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
+    ended = deployment.status in states.TERMINAL
+    watched = (
+        has_run(deployment) and not deployment.only_tasks if ended else deployment.running_at is not None
+    )
+    if watched:
+        deployment.update = deployment.updates.create(
+            version=version,
+            previous_id=previous,
+            round=since,
+            canary=0 if ended else canary,
+            patience_s=deadline_seconds(deadline_s),
+            created_at=now,
+            changed_at=now,
+        )
+        deployment.save(update_fields=["update"])
+    else:
+        publications_follow(deployment)
+    if ended and not watched:
+        # Only a launch that is placed as a whole has a deadline, and fails with one of its instances.
+        deployment.allocations.exclude(status=Allocation.Status.COMPLETED).update(desired=Desired.RETIRE)
+    update = deployment.update
+    if ended:
+        deployment_start(
+            deployment.pk, actor=version.author, name=name, now=now, deadline_s=deadline_s, changed=True
+        )
+    else:
+        _follow(deployment)
+    return update
+
+
+def refuse_change(deployment: Deployment) -> None:
+    """Raise Refusal if a deployment cannot get another version here and now."""
     if deployment.site:
         raise Refusal(
             "not_orchestrator",
@@ -49,37 +94,6 @@ def change_to(
             status=409,
             hint="wait until it has ended",
         )
-    previous, since = deployment.version_id, deployment.attempt
-    if deployment.update_id is not None:
-        before = deployment.updates.get(pk=deployment.update_id)
-        previous, since = before.previous_id, before.round
-        # One that has failed keeps saying so.
-        ending = GOING_BACK.get(UpdateState(before.state), UpdateState.SUPERSEDED)
-        updates.turn(deployment, OnUpdate(before.reason, ending), now)
-    updates.want(deployment, version, now)
-    text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
-    record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
-    if deployment.status in states.TERMINAL or deployment.running_at is None:
-        publications_follow(deployment)
-    if deployment.status in states.TERMINAL:
-        deployment_start(
-            deployment.pk, actor=version.author, name=name, now=now, deadline_s=deadline_s, changed=True
-        )
-        return None
-    if deployment.running_at is not None:
-        deployment.update = deployment.updates.create(
-            version=version,
-            previous_id=previous,
-            round=since,
-            canary=canary,
-            patience_s=deadline_seconds(deadline_s),
-            created_at=now,
-            changed_at=now,
-        )
-        deployment.save(update_fields=["update"])
-    update = deployment.update
-    _follow(deployment)
-    return update
 
 
 def update_promote(deployment: Deployment, *, actor: str, name: str, now: datetime) -> None:

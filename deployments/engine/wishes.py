@@ -176,8 +176,8 @@ def deployment_start(
         deployment.queue_until = (
             now + timedelta(seconds=NUMBERS.queue_wait_s) if deployment.queue_wanted else None
         )
-        if not {row.pk for row in unfinished} <= {row.pk for row in starting}:
-            deployment.running_at = now  # the others stay as they ended, so this is no launch
+        if deployment.update_id or not {row.pk for row in unfinished} <= {row.pk for row in starting}:
+            deployment.running_at = now  # no launch: an update watches it, or the others stay as they ended
         deployment.save(update_fields=["attempt", "queue_until", "running_at", "predecessors"])
         record(deployment, EventKind.START, f"{name} started it again", actor=actor)
         succession_record(deployment, before)

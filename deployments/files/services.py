@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import asdict
 from typing import Any
 
@@ -101,8 +101,8 @@ def _tuple(value: Any) -> Any:
     return tuple(value) if isinstance(value, list) else value
 
 
-def demand_bundles(owner: Identity, ensemble: Ensemble) -> None:
-    """Raise Refusal if the ensemble uses files that its owner has not uploaded."""
+def demand_bundles(owner: Identity, ensemble: Ensemble, *, only: Container[str] | None = None) -> None:
+    """Raise Refusal if the ensemble uses files that its owner has not uploaded. `only` limits which count."""
     used = {name: bundles_of(spec.execution.params) for name, spec in ensemble.allocations.items()}
     if not any(used.values()):
         return
@@ -110,7 +110,7 @@ def demand_bundles(owner: Identity, ensemble: Ensemble) -> None:
         Reason("files", f"the files {digest[:16]} are not on this site", f"allocations.{name}")
         for name, digests in used.items()
         for digest in digests
-        if not store_with(owner, digest).has(digest)
+        if (only is None or digest in only) and not store_with(owner, digest).has(digest)
     ]
     if lacking:
         raise Refusal(

@@ -15,6 +15,8 @@ from node.image.rules import full_name
 
 # The names of images that nodes build for one owner each. No registry has a name in this domain.
 BUILT: Final = "dms-build.local/"
+# The argument that gives a build with newer base images another name.
+PULLED: Final = "DMS_PULLED"
 # The images that each node makes of its own programs.
 OWN: Final = "dms.local/"
 ALWAYS, NEVER = "always", "never"

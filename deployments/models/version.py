@@ -21,6 +21,9 @@ class Version(models.Model):
     number = models.PositiveIntegerField(help_text="Counts from 1 within its deployment.")
     author = models.CharField(max_length=160, blank=True, help_text="DID of who asked for it.")
     note = models.CharField(max_length=200, blank=True, help_text="What its author has said about it.")
+    follows = models.PositiveIntegerField(
+        null=True, blank=True, help_text="The number of the last version that had been up when it was made."
+    )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     # Long columns are the last ones: SQLite reads a row up to the last column that a query asks for.
     source = models.TextField(blank=True, help_text="The YAML as submitted.")

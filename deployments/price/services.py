@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.bids.rules.request import needed_by_node
+from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, Deployment, PriceLimit
-from deployments.plan.services import plan
+from deployments.plan.services import Plan, plan
 from deployments.submit import Given
-from node.capability.rules.money import ABOVE_LIMIT, Money, Total, Unclear, money_or_none
+from deployments.version.selectors import ensemble_in
+from node.capability.rules.money import ABOVE_LIMIT, Money, Rates, Total, Unclear, money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
 from node.selectors import host_node
@@ -76,6 +80,13 @@ def _question(
     made = plan(
         owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), name=name, replace_same=replace_same
     )
+    return question_about(limit, made)
+
+
+def question_about(limit: Money | None, made: Plan) -> Question:
+    """Return what to ask a person with this limit about a plan."""
+    if limit is None:
+        return Question()
     why = ""
     if made.price.above(limit):
         why = f"it costs {made.price.words}; your limit is {limit.words} an hour"
@@ -129,9 +140,22 @@ def price_here(owner: Identity, ensemble: str) -> str:
 
 def total_of(deployment: Deployment) -> Total:
     """Return the sum for an hour of the bids on which a deployment runs; nothing for a job of another site."""
-    won = Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON).order_by(
-        "request__round"
-    )
-    # A later round places some ensemble nodes again.
-    prices = dict(won.values_list("ensemble_node", "bid__Terms__Price"))
-    return Total.of(map(money_or_none, prices.values()))
+    return Total.of(prices_of(deployment, ensemble_in(deployment.version_id)).values())
+
+
+def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | None]:
+    """Return the price for an hour of each node of an ensemble that the deployment has placed, by its last bid."""
+    won = Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON)
+    rows = won.filter(ensemble_node__in=list(ensemble.nodes)).order_by("request__round")
+    last = {
+        name: terms
+        for name, *terms in rows.values_list("ensemble_node", "bid__Terms__Price", "bid__Terms__Rates")
+    }
+
+    def price(name: str, offered: Any, rates: Any) -> Money | None:
+        with suppress(Unclear):
+            if rates:
+                return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))
+        return money_or_none(offered)
+
+    return {name: price(name, *terms) for name, terms in last.items()}

@@ -25,7 +25,7 @@ class Level(StrEnum):
 WORDS = {
     Level.SEE: "see it: state, log and figures",
     Level.USE: "use it: also open its pages, a terminal and its files",
-    Level.MANAGE: "manage it: also restart, stop, start, publish and delete it",
+    Level.MANAGE: "manage it: also change, restart, stop, start, publish and delete it",
 }
 # Each list is complete, and no path includes those below it. A behavior that is in no list is for the owner.
 _SEE = (
@@ -35,6 +35,8 @@ _SEE = (
     "/dms/node/allocation/inbox/stats",
     "/dms/node/allocation/stats",
     "/dms/node/deployment/info",
+    "/dms/node/deployment/info/difference",
+    "/dms/node/deployment/info/history",
     "/dms/node/deployment/logs",
     "/dms/node/deployment/manifest",
     "/dms/node/deployment/status",
@@ -55,6 +57,11 @@ _MANAGE = (
     "/dms/node/deployment/share",  # only to read the list: the owner changes it
     "/dms/node/deployment/shutdown",
     "/dms/node/deployment/start",
+    "/dms/node/deployment/update",  # `deployments/change/rights.py` limits what the version may use
+    "/dms/node/deployment/update/cancel",
+    "/dms/node/deployment/update/plan",
+    "/dms/node/deployment/update/promote",
+    "/dms/node/deployment/update/rollback",
     "/dms/node/image/delete",
     "/dms/node/vm/stop",
     "/dms/node/volume/delete",

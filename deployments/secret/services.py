@@ -152,12 +152,17 @@ def registries_of(owner: Identity, params: Mapping[str, Any]) -> list[str]:
     build = params.get(BUILD)
     if not build:
         return [registry_of(str(params["image"]))]
+    return registries_in(dockerfile_text(owner, build))
+
+
+def dockerfile_text(owner: Identity, build: Mapping[str, Any]) -> str:
+    """Return the Dockerfile of a build; empty if the owner's files lack it."""
     text = str(build.get("dockerfile_inline") or "")
     with suppress(Refusal):  # `demand_bundles` says what is missing
         path = str(build.get("dockerfile") or DOCKERFILE)
         data = None if text else store_of(owner).file(build[CONTEXT], path, DOCKERFILE_MAX_BYTES)
         text = text or (data or b"").decode(errors="replace")
-    return registries_in(text)
+    return text
 
 
 def login_of(owner: Identity, image: str) -> dict[str, Any]:

@@ -13,7 +13,8 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.document import allocation_of, ensemble_of
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.models import Allocation, Deployment, Update, Version
-from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, UpdateState
+from deployments.rules.events import EventKind
+from deployments.rules.states import ALLOCATION_TERMINAL, UPDATE_ENDED, Desired, Status, UpdateState
 from deployments.rules.versions import Wanted, only, outline
 
 KEPT = 128
@@ -61,3 +62,10 @@ def versions_kept(deployments: QuerySet[Deployment]) -> QuerySet[Version]:
     place = Window(RowNumber(), partition_by="deployment", order_by="-number")
     last = rows.annotate(place=place).filter(place__lte=NUMBERS.versions_kept)
     return Version.objects.filter(pk__in=last.values("pk"))
+
+
+def has_run(deployment: Deployment) -> bool:
+    """Say whether a deployment has ever been Running. `running_at` tells only of its last start."""
+    if deployment.running_at is not None:
+        return True
+    return deployment.events.filter(kind=EventKind.STATUS, data__to=Status.RUNNING).exists()

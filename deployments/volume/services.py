@@ -7,7 +7,7 @@ same place, the new one uses that volume again.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
 from django.db.models import QuerySet
@@ -105,15 +105,19 @@ def unfinished_called(owner: Identity, name: str) -> QuerySet[Deployment]:
     return rows.filter(status__in=states.UNFINISHED).order_by("-created_at")
 
 
-def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None:
-    """Raise Refusal if a deployment of the same name runs a service that writes to the same volume.
+def refuse_second_writer(
+    owner: Identity, name: str, ensemble: Ensemble, *, but: Collection[str] = ()
+) -> None:
+    """Raise Refusal if a deployment of the same name, `but` these, runs a service that writes to the same volume.
 
     Two databases on one volume destroy each other's data, and PostgreSQL in containers does not notice the other one.
     """
     wanted = _written(ensemble)
     if not wanted:
         return
-    for key, version in versions_in_use(unfinished_called(owner, name)).values_list("deployment", "pk"):
+    for key, version in versions_in_use(unfinished_called(owner, name).exclude(pk__in=but)).values_list(
+        "deployment", "pk"
+    ):
         before = ensemble_in(version)
         for service, volume in sorted(wanted & _written(before)):
             places = {of.peer for of in (ensemble.node_of(service), before.node_of(service)) if of}
@@ -122,7 +126,7 @@ def refuse_second_writer(owner: Identity, name: str, ensemble: Ensemble) -> None
                     "volume_in_use",
                     f"{name} ({key[:8]}) has not ended, and its {service} writes to the same volume {volume}",
                     status=409,
-                    hint=f"{DMS} deploy --replace ends it first; the volume stays",
+                    hint=f"{DMS} apply changes it, and {DMS} deploy --replace ends it first; the volume stays",
                 )
 
 

@@ -55,7 +55,7 @@ def volumes_told(owner: Identity, ensemble: Ensemble, called: str = "") -> list[
     }
     if not formerly:
         return []
-    places, there = places_of(owner, ensemble, called), _names_there(owner)
+    places, there = places_of(owner, ensemble, called), names_there(owner)
     found = []
     for name in sorted(formerly):
         users = [place for node, place in places.items() if name in names_mounted(ensemble, node)]
@@ -69,7 +69,7 @@ def volumes_told(owner: Identity, ensemble: Ensemble, called: str = "") -> list[
     return found
 
 
-def _names_there(owner: Identity) -> set[str]:
+def names_there(owner: Identity) -> set[str]:
     """Return the names of the owner's volumes, also of folders on this machine that have no row yet."""
     rows = list(Volume.objects.filter(owner=owner).values_list("name", "delete_wanted"))
     folders = set(OUTSIDE.volumes(owner.did) if OUTSIDE.volumes is not None else ())

@@ -8,6 +8,7 @@ from rest_framework.routers import DefaultRouter, Route
 
 from deployments.api import DeploymentViewSet, EventViewSet
 from deployments.bids.api import BidRequestViewSet, BidViewSet
+from deployments.change.api import VersionViewSet
 from deployments.entry.api.allocations import AllocationViewSet, TombstoneViewSet
 from deployments.entry.api.volumes import VolumeViewSet
 from deployments.exec.api import ExecSessionViewSet
@@ -46,6 +47,7 @@ router = Router()
 router.trailing_slash = "/?"
 router.register("deployments", DeploymentViewSet)
 router.register("allocations", AllocationViewSet)
+router.register("versions", VersionViewSet)
 router.register("events", EventViewSet)
 router.register("bid-requests", BidRequestViewSet)
 router.register("bids", BidViewSet)

@@ -84,6 +84,9 @@ VERBS: dict[str, tuple[str, str]] = {
     ),
     "deploy": ("dmsweb.cli.deployment.deploy:deploy", "Deploy an ensemble."),
     "apply": ("dmsweb.cli.change.apply:apply", "Create a deployment, or change it to its next version."),
+    "history": ("dmsweb.cli.change.versions:history", "List the versions of a deployment, or compare two."),
+    "rollback": ("dmsweb.cli.change.versions:rollback", "Go back to an earlier version."),
+    "promote": ("dmsweb.cli.change.versions:promote", "Let an update go on beyond its canaries."),
     "ask-above": (
         "dmsweb.cli.accounts.price:ask_above",
         "Set the price above which you are asked before something is deployed.",
@@ -106,7 +109,10 @@ VERBS: dict[str, tuple[str, str]] = {
         "Show the CPU, memory, network, disk and GPU use of allocations.",
     ),
     "top": ("dmsweb.cli.node.top:top", "Show who uses and holds which resources."),
-    "cancel": ("dmsweb.cli.deployment.control:cancel", "End a deployment in any phase."),
+    "cancel": (
+        "dmsweb.cli.deployment.control:cancel",
+        "Cancel an update, or else end a deployment in any phase.",
+    ),
     "shutdown": ("dmsweb.cli.deployment.control:shutdown", "Stop a deployment; its logs and timeline stay."),
     "restart": ("dmsweb.cli.deployment.control:restart", "Restart a deployment, or some of its services."),
     "stop": ("dmsweb.cli.deployment.control:stop", "Stop a deployment, or some of its services."),
@@ -179,7 +185,7 @@ VERBS: dict[str, tuple[str, str]] = {
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
     "Deploy": "run deploy plan ask-above validate translate vm",
-    "Change": "apply",
+    "Change": "apply history rollback promote",
     "Look": "get ps show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
     "Use what runs": "exec cp open publish forward",

@@ -21,6 +21,7 @@ OF_A_DEPLOYMENT = (
     "/dms/node/container/list",
     "/dms/node/container/stop",
     "/dms/node/deployment/delete",
+    "/dms/node/deployment/files",  # those of its next version
     "/dms/node/deployment/info",
     "/dms/node/deployment/list",
     "/dms/node/deployment/logs",

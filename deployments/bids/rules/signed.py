@@ -32,6 +32,7 @@ class Terms:
     """The bid terms; None or empty where the provider does not tell.
 
     `price`: `{amount, currency}` per hour.
+    `rates`: what the price is made of. An update bids only for a part of an ensemble node, and these price the whole.
     `load`: how busy the node is, 0 to 1.
     `fraction`: how much of the node's free resources is requested, 0 to 1.
     `speed`: of one core, as a multiple of an ordinary core.
@@ -43,6 +44,7 @@ class Terms:
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
+    rates: Mapping[str, str] = field(default_factory=dict)
     load: float | None = None
     speed: float | None = None
     fraction: float | None = None
@@ -65,15 +67,19 @@ class Terms:
             "Free": {name: str(count) for name, count in sorted(self.free.items())},
             "Beside": [dict(reason) for reason in self.beside],
             "Coordinates": [_text(degrees) for degrees in self.coordinates or ()],
-        } | ({"Guests": self.guests} if self.guests else {})
+        } | {name: value for name, value in (("Guests", self.guests), ("Rates", dict(self.rates))) if value}
 
     @classmethod
     def parse(cls, body: Mapping[str, Any]) -> Terms:
         """Read the terms of a document; raise ValueError for an invalid one."""
         until = str(body.get("ValidUntil") or "")
-        price = body.get("Price") or {}
+        price, rates = (
+            {str(key): str(value)[:40] for key, value in dict(body.get(name) or {}).items()}
+            for name in ("Price", "Rates")
+        )
         return cls(
-            price={str(key): str(value)[:40] for key, value in dict(price).items()},
+            price=price,
+            rates=rates,
             load=_number(body.get("Load")),
             speed=_number(body.get("Speed")),
             fraction=_number(body.get("Share")),

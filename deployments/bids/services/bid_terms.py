@@ -69,6 +69,7 @@ class Bidder:
         needed = sum_of(asked.parts)
         return Terms(
             price=self._rates.hour(needed).document() if self._rates else {},
+            rates=self._rates.document() if self._rates else {},
             load=self._load,
             speed=self._speed,
             fraction=fraction_of(needed, self._free),

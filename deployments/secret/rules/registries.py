@@ -12,6 +12,7 @@ PREFIX: Final = "login."
 # Other names of Docker's own registry.
 _HUBS: Final = frozenset({"", "index.docker.io", "registry-1.docker.io", "hub.docker.com"})
 _HOST: Final = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,80}[a-z0-9])?(?::[0-9]{1,5})?")
+_BACKTICK: Final = re.compile(r"^#[ \t]{0,20}escape[ \t]{0,20}=[ \t]{0,20}`", re.IGNORECASE | re.MULTILINE)
 
 
 def registry_of(image: str) -> str:
@@ -23,15 +24,23 @@ def registry_of(image: str) -> str:
 
 def registries_in(dockerfile: str) -> list[str]:
     """Return the registries of the images on which a Dockerfile rests."""
+    return list(dict.fromkeys(registry_of(image) for image in images_in(dockerfile) if "$" not in image))
+
+
+def images_in(dockerfile: str) -> list[str]:
+    """Return the images and stages that a Dockerfile names."""
+    lines = (line.rstrip() for line in dockerfile.lstrip("\ufeff").splitlines())
+    joined = "\n".join(line for line in lines if line and not line.lstrip().startswith("#"))
+    escape = "`" if _BACKTICK.search(dockerfile) else "\\"
     images = []
     # Word by word: a pattern for the whole text takes square time for many empty lines.
-    for line in dockerfile.splitlines():
-        word, *rest = line.split() or [""]
+    for line in joined.replace(f"{escape}\n", "").splitlines():
+        word, *rest = [one for one in line.split() if one.upper() != "ONBUILD"] or [""]
         if word.upper() == "FROM":
             images += [one for one in rest if not one.startswith("--")][:1]
         elif word.upper() == "COPY":
             images += [one.partition("=")[2] for one in rest if one.lower().startswith("--from=")][:1]
-    return list(dict.fromkeys(registry_of(image) for image in images if image and "$" not in image))
+    return list(filter(None, images))
 
 
 def login_name(registry: str) -> str:

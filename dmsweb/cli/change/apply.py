@@ -2,59 +2,61 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import click
 
-from deployments.ensemble import parse
-from deployments.rules.names import name_of
-from dmsweb.cli.accounts.price import agreed, call_agreed
-from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.deploy import submit
 from dmsweb.cli.deployment.source import Source, source_options, text_of
-from dmsweb.cli.deployment.waiting import tell_end
 from dmsweb.cli.files.luggage import Luggage
 
 
-@verb("apply", help="Create a deployment, or change it to its next version. Only what differs is replaced.")
-@source_options
-@click.option("--name", default="", help="Name of the deployment; default: as with deploy.")
-@click.option("--note", default="", help="A remark for the history.")
-@click.option("--canary", type=click.IntRange(min=0), default=0, help="Pause after so many copies.")
-@click.option("--pull", is_flag=True, help="Also replace the services whose tag has moved in its registry.")
-@click.option("--wait", is_flag=True, help="Wait until the version is up.")
-@click.option(
-    "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
+@verb(
+    "apply",
+    help="Create a deployment, or change it to its next version. It shows the difference first, and replaces only "
+    "what differs.",
 )
-@agreed
+@source_options
+@click.option(
+    "--name",
+    default="",
+    help="Name of the deployment, OWNER/NAME of a shared one, or an id; default: as for deploy.",
+)
+@click.option(
+    "--base",
+    type=click.IntRange(min=1),
+    default=None,
+    metavar="VERSION",
+    help="The version that you have edited. If somebody has applied another since, nothing happens.",
+)
+@click.option("--pull", is_flag=True, help="Also replace the services whose tag has moved in its registry.")
+@click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
+@change_options
 def apply(
     session: Session,
     files: tuple[str, ...],
     profiles: tuple[str, ...],
     env_files: tuple[str, ...],
     name: str,
-    note: str,
-    canary: int,
+    base: int | None,
     pull: bool,
-    wait: bool,
-    timeout: float,
-    yes: bool,
+    strict: bool,
+    how: How,
 ) -> None:
-    """Invoke /dms/node/deployment/update, or /dms/node/deployment/new."""
+    """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
     luggage = Luggage(site=session)
-    text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=False)
-    luggage.upload(session)
-    name = name_of(parse(text).required(), name)
-    if not session.get("/deployments/", name=name, limit=1)["total"]:
-        submit(
-            session,
-            {"Ensemble": text, "Name": name, "Pull": pull},
-            warnings,
-            yes=yes,
-            timeout=timeout if wait else None,
-        )
+    text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
+    luggage.upload(session)  # the site compares the contents of files
+    payload: dict[str, Any] = {"Ensemble": text, "Pull": pull}
+    plan = session.call(f"{UPDATE}/plan", payload | {"Name": name})
+    tell_plan(session, plan, how)
+    if plan["ID"]:
+        payload |= {"EnsembleID": plan["ID"]} | ({"BaseVersion": base} if base else {})
+        carry_out(session, UPDATE, payload, plan, how)
         return
-    payload = {"EnsembleID": name, "Ensemble": text, "Note": note, "Canary": canary, "Pull": pull}
-    answer = call_agreed(session, "/dms/node/deployment/update", payload, yes=yes)
-    session.output.log(f"version {answer['Version']}" if answer["Changed"] else "nothing has changed")
-    if wait:
-        tell_end(session, answer["ID"], timeout, {"version": answer["Version"]})
+    if base:
+        raise click.UsageError(f"--base names a version, but you have no deployment called {plan['Name']}")
+    payload |= {"Name": plan["Name"], "Note": how.note, "DeadlineSeconds": how.deadline}
+    submit(session, payload, warnings, yes=how.yes, timeout=how.timeout if how.wait else None)

@@ -10,6 +10,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import agreed, call_agreed
+from dmsweb.cli.change.versions import update_cancelled
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
@@ -35,13 +36,17 @@ def shutdown(session: Session, deployment: str, wait: bool, timeout: float) -> N
     _stop(session, deployment, wait, timeout)
 
 
-@verb("cancel", help="End a deployment in any phase, whether it waits, starts or runs.")
+@verb(
+    "cancel",
+    help="End a deployment in any phase, whether it waits, starts or runs. During an update, go back instead.",
+)
 @click.argument("deployment", shell_complete=deployment_names)
 @_wait
 @_timeout
 def cancel(session: Session, deployment: str, wait: bool, timeout: float) -> None:
-    """Invoke /dms/node/deployment/shutdown, which works in every phase."""
-    _stop(session, deployment, wait, timeout)
+    """Invoke /dms/node/deployment/shutdown, which works in every phase, or /dms/node/deployment/update/cancel."""
+    if not update_cancelled(session, deployment, wait, timeout):
+        _stop(session, deployment, wait, timeout)
 
 
 def _stop(session: Session, deployment: str, wait: bool, timeout: float) -> None:

@@ -99,6 +99,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     def people(out: Output) -> None:
         ended = f" ({document['outcome']})" if document.get("outcome") else ""
         out.line(f"{document['name']}  {document['status']}{ended}  {document['reason']}\n{document['id']}")
+        if update := document.get("update"):
+            out.line(f"update from version {update['previous']} to {update['version']}: {update['state']}")
+        elif document.get("version", 1) > 1:
+            out.line(f"version {document['version']}; {DMS} history {document['id'][:8]} lists all")
         if document.get("unreached"):
             out.line(f"asked to stop, {', '.join(document['unreached'])} not reached yet")
         if succession := document.get("succession"):

@@ -175,6 +175,11 @@ class Total:
             said += f", and {self.unpriced} part{'s' if self.unpriced > 1 else ''} without a price"
         return said
 
+    def exceeds(self, other: Total) -> bool:
+        """Return whether the sum is higher than another in any currency."""
+        before = {money.currency: money.amount for money in other.amounts}
+        return any(money.amount > before.get(money.currency, 0) for money in self.amounts)
+
     def above(self, limit: Money) -> bool:
         """Return whether the sum exceeds a limit. A sum in another currency always does: nobody can compare it."""
         return any(

@@ -53,6 +53,8 @@ D: /dms/node/allocation/inbox/start
 V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
 V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share /dms/node/deployment/run
+D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
+V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
 D: /dms/node/deployment/start /dms/node/deployment/team /dms/node/vm/start/custom /dms/node/vm/stop
@@ -160,6 +162,11 @@ D: PUT:api/v1/secrets/(?P<pk>[/.]+)/ DELETE:api/v1/secrets/(?P<pk>[/.]+)/
 TEAM_D: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/stop/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
+TEAM_D: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
+TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
+TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
+TEAM_V: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/ api/v1/versions/(?P<pk>[/.]+)/
+V: api/v1/versions/
 TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
 A: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/nodes/(?P<pk>[/.]+)/
 OP: PATCH:api/v1/nodes/(?P<pk>[/.]+)/ POST:api/v1/nodes/(?P<pk>[/.]+)/onboard/
@@ -248,7 +255,14 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
-OWNER: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
+SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/v1/versions/
+SEE: api/v1/versions/(?P<pk>[/.]+)/
+MANAGE: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
+MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
+MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
+SEE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/
+MANAGE: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
+MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
 ACTED: api/v1/audit/ audit/
@@ -261,6 +275,7 @@ BODIES: dict[str, dict[str, str]] = {
     "POST:deployments/<str:pk>/share/": {"with": "nobody", "level": "see"},
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
+    "PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"ensemble": "x"},
     "POST:deployments/check/": {"source": "x"},
     "POST:images/pull/": {"name": "x"},
     "POST:peers/messages/act/": {"id": "1"},

@@ -85,6 +85,7 @@ class Things:
             "events": str(DeploymentEvent.objects.filter(deployment=self.deployment).latest("pk").pk),
             "bid-requests": str(BidRequest.objects.get(deployment=self.deployment).pk),
             "bids": str(Bid.objects.get(request__deployment=self.deployment).pk),
+            "versions": str(self.deployment.version_id),
             "open": address_of(self.allocation, 1).name,
         }
         self.scene = Scene(self.deployment, "0" * 8 + "-0000" * 3 + "-" + "0" * 12, keys=keys)
@@ -150,7 +151,7 @@ def behavior_probes(things: Things) -> dict[str, Probe]:
         "ExecutionID": allocation,
     }
     values |= {"Name": NAME, "Owner": "bob"}
-    required = {"Epoch": 0, "Port": 1, "Files": "look", "To": "bob"}
+    required = {"Epoch": 0, "Port": 1, "Files": "look", "To": "bob", "Ensemble": "x"}
     found = {}
     for entry in REGISTRY:
         if "d" in BEHAVIORS.get(entry.path, ""):

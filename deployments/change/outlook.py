@@ -1,0 +1,156 @@
+"""What a change would meet: whether it fits, where there will be a gap, and its price. Stores nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from capabilities.models import Identity
+from capabilities.rules.refusal import Refusal
+from deployments.bids.services.bidding import demand_of
+from deployments.bids.services.predecessors import replaced_by
+from deployments.change.rules.difference import Difference, difference, with_gaps
+from deployments.change.services import Change
+from deployments.ensemble import Parsed
+from deployments.ensemble.model import Ensemble
+from deployments.models import Deployment
+from deployments.plan.services import Plan, plan
+from deployments.price.services import AGREE, limit_of, prices_of, question_about, total_of
+from deployments.quota.services import quota_reasons
+from deployments.rules import states
+from deployments.rules.reasons import Line, line
+from deployments.rules.versions import narrowed, only
+from deployments.submit import Given
+from deployments.version.selectors import ensemble_in
+from deployments.volume.places import names_mounted
+from node.capability.rules.money import ABOVE_LIMIT, Total, money_or_none
+from node.machine.services.hardware import usage_of
+from node.models import Node
+from node.pages.rules.formats import count
+
+
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """A difference with its gaps, and with the reasons why it does not fit. `ask` says why its author has to agree."""
+
+    difference: Difference
+    fits: bool = True
+    reasons: tuple[Line, ...] = ()
+    price_before: Total = Total()
+    price_after: Total = Total()
+    ask: str = ""
+
+
+def outlook_of_first(owner: Identity, node: Node, given: Given, name: str) -> Outlook:
+    """Return the outlook of an ensemble that would be a new deployment."""
+    made = plan(owner=owner, node=node, ensemble=given, usage=usage_of(node), name=name)
+    found = difference(Ensemble(), made.trial.ensemble)
+    ask = question_about(limit_of(owner), made).why
+    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask)
+
+
+def outlook_of(change: Change) -> Outlook:
+    """Return the outlook of a change. It asks for bids, which bind nobody."""
+    deployment, ensemble, found = change.deployment, change.ensemble, change.difference
+    ended, before = deployment.status in states.TERMINAL, total_of(deployment)
+    if not (found or ended):
+        return Outlook(found, price_before=before, price_after=before)
+    running = deployment.running_at is not None and not ended
+    prices = prices_of(deployment, ensemble)
+    reasons = [
+        line(one, peer=deployment.orchestrator.name)
+        for one in quota_reasons(
+            deployment.owner,
+            demand_of(ensemble),
+            without=deployment.pk,
+            predecessors=replaced_by(deployment),
+            running_time_s=ensemble.max_runtime_s or None,
+        )
+    ]
+    fits = not reasons
+    if fits and (found.starting or not running):
+        made = _placed(change) if running else _planned(deployment, ensemble)
+        fits, reasons = made.placeable, made.reasons
+        prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
+    after = Total.of(prices.values()) if fits else Total()
+    limit = limit_of(change.author)
+    asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
+    ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
+    return Outlook(
+        with_gaps(found, ensemble, {}) if running else found, fits, tuple(reasons), before, after, ask
+    )
+
+
+def _placed(change: Change) -> Plan:
+    """Plan the machines on which something starts. An ensemble node moves only if nothing of it stays."""
+    deployment, ensemble, starting = change.deployment, change.ensemble, set(change.difference.starting)
+    homes = dict(deployment.allocations.values_list("ensemble_node", "node__peer_id"))
+    homes = {name: homes[name] for name, node in ensemble.nodes.items() if name in homes and not node.peer}
+    changing = [node for node in ensemble.nodes.values() if not starting.isdisjoint(node.allocations)]
+    # All that the deployment holds counts as free in the plan, so what stays on those machines is planned, too.
+    machines = {node.peer or homes.get(node.name) for node in changing}
+    names = [
+        name
+        for node in ensemble.nodes.values()
+        if None in machines or (node.peer or homes.get(node.name)) in machines
+        for name in node.allocations
+    ]
+
+    def pinned(peers: Mapping[str, str]) -> Plan:
+        return _planned(deployment, only(narrowed(ensemble, names, peers), names))
+
+    made = pinned(homes)
+    movable = {node.name for node in changing if starting.issuperset(node.allocations)} & homes.keys()
+    if made.placeable or not movable:
+        return made
+    return pinned({name: peer for name, peer in homes.items() if name not in movable})
+
+
+def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:
+    node = deployment.orchestrator
+    return plan(
+        owner=deployment.owner,
+        node=node,
+        ensemble=Given(Parsed(ensemble), ""),
+        usage=usage_of(node),
+        name=deployment.name,
+        replace_same=deployment.status not in states.TERMINAL,
+    )
+
+
+def demand_price_agreed(change: Change, *, agreed: bool) -> None:
+    """Raise Refusal if the price rises above a limit. Its author can agree to their own, but not to the owner's."""
+    deployment, author = change.deployment, change.author
+    owners = limit_of(deployment.owner) if author.pk != deployment.owner_id else None
+    if owners is None and (agreed or limit_of(author) is None):
+        return
+    found = outlook_of(change)
+    if (
+        owners is not None
+        and found.price_after.above(owners)
+        and found.price_after.exceeds(found.price_before)
+    ):
+        raise Refusal(
+            "above_owners_limit",
+            f"it would cost {found.price_after.words}, which is more than {deployment.owner} allows without a question",
+            status=403,
+            hint=f"ask {deployment.owner} to apply this version",
+        )
+    if found.ask and not agreed:
+        raise Refusal(ABOVE_LIMIT, found.ask, status=409, hint=AGREE)
+
+
+def what_stays(change: Change) -> list[str]:
+    """Return in words what a change keeps beside its allocations."""
+    deployment = change.deployment
+    old, new = (
+        {name for node in one.nodes for name in names_mounted(one, node)}
+        for one in (ensemble_in(deployment.version_id), change.ensemble)
+    )
+    found = [f"the id {deployment.pk[:8]}, its web addresses, logs and timeline"]
+    if deployment.team_id or deployment.with_people:
+        found.append("with whom it is shared")
+    if kept := sorted(old & new):
+        found.append(f"{count(len(kept), 'volume')}: {', '.join(kept)}")
+    found += (f"the volume {name}, which is no longer mounted" for name in sorted(old - new))
+    return found

@@ -1,0 +1,124 @@
+"""`history`, `rollback` and `promote`, and the part of `cancel` that goes back."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.rules.states import UPDATE_ENDED
+from dmsweb.cli.change.differences import difference_lines
+from dmsweb.cli.change.following import (
+    UPDATE,
+    How,
+    carry_out,
+    change_options,
+    events_so_far,
+    follow,
+    tell_plan,
+    timeout_option,
+    wait_for_update,
+    wait_option,
+)
+from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import deployment_argument, meant
+
+INFO = "/dms/node/deployment/info"
+
+
+@verb(
+    "history",
+    help="List the versions of a deployment. With one VERSION, show what it has changed; with two, their difference.",
+)
+@deployment_argument
+@click.argument("versions", nargs=-1, type=click.IntRange(min=1), metavar="[VERSION [VERSION]]")
+@click.option("--limit", type=click.IntRange(1, 1000), default=20, help="So many versions, the newest first.")
+@click.option("--offset", type=click.IntRange(min=0), default=0, help="Leave out so many of the newest.")
+def history(session: Session, deployment: str, versions: tuple[int, ...], limit: int, offset: int) -> None:
+    """Invoke /dms/node/deployment/info/history, or /dms/node/deployment/info/difference."""
+    if len(versions) > 2:
+        raise click.UsageError("give one version or two")
+    key = meant(session, deployment)
+    if versions:
+        asked = {"ID": key, "From": versions[0] if len(versions) == 2 else None, "To": versions[-1]}
+        found = session.call(f"{INFO}/difference", asked)
+        title = f"from version {found['From']} to" if "From" in found else "the first is"
+        lines = [f"{title} version {found['To']}", *difference_lines(found["Difference"])]
+        session.show(found, lambda out: out.line("\n".join(lines)))
+        return
+    answer = session.call(f"{INFO}/history", {"ID": key, "Limit": limit, "Offset": offset})
+
+    def people(out: Output) -> None:
+        out.table(table(["version", "state", "when", "who", "note"], list(map(_row, answer["Versions"]))))
+        if (more := answer["Total"] - offset - limit) > 0:
+            out.line(f"{more} more: --offset {offset + limit}")
+
+    session.show(answer, people)
+
+
+def _row(entry: dict[str, Any]) -> list[str]:
+    unwell = entry["state"] in ("failed", "cancelled", "paused")
+    note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if unwell else "")))
+    return [str(entry["number"]), entry["state"], moment(entry["created_at"]), entry["author_name"], note]
+
+
+@verb("rollback", help="Go back to an earlier version. What was written to volumes stays as it is.")
+@deployment_argument
+@click.option(
+    "--to",
+    type=click.IntRange(min=1),
+    default=None,
+    metavar="VERSION",
+    help="Default: the last version that was up before.",
+)
+@change_options
+def rollback(session: Session, deployment: str, to: int | None, how: How) -> None:
+    """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update/rollback."""
+    plan = session.call(f"{UPDATE}/plan", {"ID": meant(session, deployment), "To": to})
+    tell_plan(session, plan, how)
+    carry_out(session, f"{UPDATE}/rollback", {"ID": plan["ID"], "To": plan["To"]}, plan, how)
+
+
+@verb("promote", help="Let an update go on beyond its canaries.")
+@deployment_argument
+@wait_option
+@timeout_option
+def promote(session: Session, deployment: str, wait: bool, timeout: float) -> None:
+    """Invoke /dms/node/deployment/update/promote."""
+    key = meant(session, deployment)
+    told = events_so_far(session, session.deployment(key)["id"]) if wait else 0
+    answer = session.call(f"{UPDATE}/promote", {"ID": key})
+    result = {"id": answer["ID"], "version": answer["Version"], "changed": True}
+    if wait:
+        follow(session, result, timeout, told)
+    else:
+        session.show(result, lambda out: out.line(f"the update to version {answer['Version']} goes on"))
+
+
+def update_cancelled(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
+    """Cancel the update of a deployment; return False if none is under way."""
+    try:
+        document = session.deployment(deployment)
+    except Refusal as refusal:
+        if refusal.status != 403:
+            raise
+        return False  # some tokens may only shut down
+    # Releases before 0.3 have no updates.
+    if not (update := document.get("update")):
+        return False
+    key = document["id"]
+    told = events_so_far(session, key) if wait else 0
+    answer = session.call(f"{UPDATE}/cancel", {"ID": key})
+    ended = (
+        wait and wait_for_update(session, key, update | {"state": ""}, timeout, told)["state"] in UPDATE_ENDED
+    )
+    words = f"{'back at' if ended else 'going back to'} version {answer['Version']}"
+    session.show(
+        answer, lambda out: out.line(f"{words}; the deployment keeps running until {DMS} stop {key[:8]}")
+    )
+    if wait and not ended:
+        session.exit(EXIT_TIMED_OUT)
+    return True
