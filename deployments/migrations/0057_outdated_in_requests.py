@@ -6,7 +6,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
 
     dependencies = [
-        ('deployments', '0055_transfers'),
+        ('deployments', '0056_content'),
     ]
 
     operations = [
