@@ -8,6 +8,7 @@ class Migration(migrations.Migration):
 
     dependencies = [
         ('deployments', '0056_content'),
+        ('deployments', '0056_outdated_in_requests'),
     ]
 
     operations = [
