@@ -7,8 +7,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
 
     dependencies = [
-        ('deployments', '0056_content'),
-        ('deployments', '0056_outdated_in_requests'),
+        ('deployments', '0057_outdated_in_requests'),
     ]
 
     operations = [
