@@ -190,11 +190,6 @@ def side_by_side(*lists: Iterable[Entry]) -> Iterator[list[Entry | None]]:
         yield [found.get(number) for number in range(len(lists))]
 
 
-def changes(before: Iterable[Entry], now: Iterable[Entry]) -> Iterator[tuple[Entry | None, Entry]]:
-    """Yield the entries that are new or different `now`, each with the one `before`."""
-    return ((old, new) for old, new in side_by_side(before, now) if new and old != new)
-
-
 def time_of(nanoseconds: int) -> str:
     """Return the time of a file as text, which JSON does not round. Tar's headers write it in the same way."""
     seconds, rest = divmod(min(max(nanoseconds, 0), 2**33 * NS - 1), NS)

@@ -295,7 +295,7 @@ def _source(mount: _Mount, path: str, mark: Mark, sources: Sources, *, filled: b
             path,
             mark,
             f"the service works on a copy of {mount.source[:80]}: the volume {name}, which begins with its files",
-            "files that you change here replace those in the volume, unless the service has changed them",
+            "`apply` merges what you change here into the volume, and keeps what the service has written",
         )
         return name
     notes.lost(

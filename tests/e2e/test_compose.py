@@ -156,7 +156,7 @@ FOLDERS = """
 services:
   web:
     image: dms.local/base:1
-    command: sh -c "cat /config/*.conf; echo changed > /config/a.conf; sha256sum /www/ë; readlink /www/l; sleep 999"
+    command: sh -c "cat /config/*; echo changed > /config/a.conf; sha256sum /www/ë; readlink /www/l; sleep 999"
     volumes: ["./site:/www:ro", "./config:/config"]
 """
 
@@ -187,8 +187,8 @@ def test_folders_travel_in_parts_and_what_the_service_changed_stays(
     assert "begins with its files" in run("first\nold")
     for name in ("a.conf", "b.conf"):
         (tmp_path / "config" / name).write_text("new\n")
-    # What the service has changed is not overwritten.
-    run("changed\nnew")
+    # The version wins, and what the service has changed lies beside it.
+    run("new\nchanged\nnew")
     (text,) = (row["ensemble"] for row in [onboarded.json("translate", "compose.yaml")])
     missing = text.replace("execution:", f"execution:\n      files: [{{path: /x, bundle: {'0' * 64}}}]", 1)
     (tmp_path / "other.yaml").write_text(missing)

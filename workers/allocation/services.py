@@ -68,6 +68,7 @@ from workers.executors.base import (
 )
 from workers.executors.registry import executors
 from workers.files.fetching import with_files
+from workers.files.mounted import merge_back
 from workers.files.results import KEEP_RESULTS, keep_results
 from workers.health.runner import ALARM
 from workers.image.cleaning import with_room
@@ -352,6 +353,7 @@ def _finish(allocation: Allocation, ending: Ending, end: End = allocation_ended)
             let_go(allocation)  # the sweep comes back when the engine answers
             return
         measure_if_kept(allocation, executor)
+    merge_back(allocation, partial(renew, allocation))
     SIZES.end(allocation)
     REMOVING[allocation.execution_id] = allocation.deployment_id
     try:

@@ -31,7 +31,7 @@ sys.exit(module.main())"""
 
 def program_text() -> str:
     """Return the program with its modules as one text, for an interpreter that does not have these files."""
-    names = ("tree", "packer", "unpacker", "program")
+    names = ("tree", "packer", "unpacker", "editor", "program")
     return _WHOLE.format(
         [(f"workers.browse.{name}", (_FOLDER / f"{name}.py").read_text(encoding="utf-8")) for name in names]
     )

@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import IO, Any, Final
 
+from workers.browse.editor import edit
 from workers.browse.packer import packed, read_on
 from workers.browse.tree import CHUNK_BYTES, FILE, FOLDER, Fault, Place, Tree, facts, shown
 from workers.browse.unpacker import Rules, unpacked
@@ -124,6 +125,7 @@ class Output:
         self._told = True
         self._file.write(json.dumps(document).encode() + b"\n")
         self._file.writelines(chunks)
+        self._file.flush()
 
     def leave_out(self, text: str) -> None:
         """Say that something is missing in the content."""
@@ -161,6 +163,8 @@ def work(document: dict[str, Any], out: Output) -> None:
         out.say(delete(tree, path))
     elif act == "folder":
         out.say(make(tree, path))
+    elif act == "edit":
+        edit(tree.root, sys.stdin.buffer, out.say)
     else:
         raise Fault("unknown_act", f"there is no {act!r}")
 

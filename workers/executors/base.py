@@ -143,6 +143,8 @@ class ExecutionRequest:
     resumes: bool = True
     # Files to put into the execution before it starts, by their place in it.
     copies: tuple[tuple[str, Archive], ...] = ()
+    # Each brings the files of a volume up to date before it starts, given its user (uid, gid).
+    merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
     # The folder from which its image is built.
     context: Context | None = None
     # The image that it has to run, whatever its name means now. `ran` hears which one it has got.

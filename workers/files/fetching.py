@@ -2,7 +2,7 @@
 
 A bundle is mounted read-only from a folder that all containers share. With `read_only: false` each container gets a
 copy of its own. Where the allocation mounts a volume at the same place, the files are the beginning of a new volume.
-A later deployment with changed files updates those that the workload has not changed itself.
+An older volume gets them by a merge.
 """
 
 from __future__ import annotations
@@ -28,9 +28,10 @@ from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount
 from workers.files.context import Folder
 from workers.files.downloads import downloaded
+from workers.files.mounted import merge_due, merge_for
 from workers.files.sources import HostSource, OrchestratorSource, Source
 from workers.files.store import Absent, Store
-from workers.files.trees import archive, beginning, chunks_in, tree_of, update
+from workers.files.trees import archive, beginning, chunks_in, tree_of
 
 MIB = 1 << 20
 PAUSE_S = 1.0
@@ -60,7 +61,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
             store, digest, fetch, again=source is not None and digest not in copied, dockerfile=dockerfile
         )
         request = replace(request, context=folder)
-    mounts, copies = list(request.mounts), []
+    mounts, copies, merges = list(request.mounts), [], []
     for item in items:
         digest, place = str(item[BUNDLE]), str(item["path"])
         store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, request.node_did)
@@ -75,11 +76,13 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
             # The command must be able to write to the folder in which it works.
             own = place == request.params.get("working_directory")
             copies.append((place, partial(archive, store, digest, place, own=own)))
-        elif volume.new or store.begun(volume.source.name)[0] not in ("", digest):
+        elif volume.new:
             _obtained(request, store, digest, source, partial(store.verify, digest))
-            way = beginning if volume.new else update
-            copies.append((place, partial(way, store, digest, place, volume.source.name)))
-    return replace(request, mounts=tuple(mounts), copies=tuple(copies))
+            copies.append((place, partial(beginning, store, digest, volume)))
+        elif merge_due(allocation, volume.source, digest):
+            _obtained(request, store, digest, source, partial(store.verify, digest))
+            merges.append(partial(merge_for, allocation, volume.source, store, request.cancelled))
+    return replace(request, mounts=tuple(mounts), copies=tuple(copies), merges=tuple(merges))
 
 
 def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:

@@ -4,7 +4,7 @@
         parts/ab/ab12..          a chunk
         bundles/<digest>/index   the names of all chunks of a bundle, sorted, 32 bytes each
         bundles/<digest>/tree    its files, as containers mount them
-        begun/<volume>           the digest and the entries of the bundle with which a volume began
+        begun/<volume>           the bundle whose files a volume has: see `workers.files.seeds`
         web/<checksum>           a downloaded file; only the node itself has any
 
 The folder lies among the owner's volumes, so that it is measured, listed and counted like one. No workload can mount it
@@ -206,21 +206,6 @@ class Store:
         """Say whether a chunk belongs to a complete bundle."""
         with _index(self.place(digest) / INDEX) as index:
             return _lists(index, chunk)
-
-    def begin(self, volume: str, digest: str) -> None:
-        """Note that a volume has the files of this bundle, as far as the workload does not change them."""
-        with written(self._of_owner / "begun" / volume) as file:
-            _write(file, digest.encode() + b"\n")
-            for chunk in self.bundle(digest).list:
-                _write(file, self.read(chunk))
-
-    def begun(self, volume: str) -> tuple[str, Iterator[Entry]]:
-        """Return the digest and the entries with which a volume began; an empty text if that is unknown."""
-        try:
-            file = (self._of_owner / "begun" / volume).open("rb")
-        except FileNotFoundError:
-            return "", iter(())
-        return file.readline().decode().strip(), map(Entry.parse, file)
 
     def place(self, digest: str) -> Path:
         """Return the folder of a bundle."""

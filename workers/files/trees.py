@@ -14,18 +14,17 @@ from functools import partial
 from pathlib import Path
 
 from deployments.formats.archives import dated, gathered
-from deployments.formats.bundle import digest_of, pieces
 from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
     LINK,
     Entry,
-    changes,
     nanoseconds_of,
     text_of,
 )
-from workers.executors.base import Inside
+from workers.executors.base import Inside, Mount
+from workers.files.seeds import User, seed_note
 from workers.files.store import TREE, Store
 
 TYPES = {FILE: tarfile.REGTYPE, FOLDER: tarfile.DIRTYPE, LINK: tarfile.SYMTYPE}
@@ -99,44 +98,22 @@ def _entries(
         dated(info, entry.modified or now)
         info.mode = 0o777 if entry.type == LINK else entry.mode
         info.linkname = text_of(entry.to)
-        of_root = not own and (entry.mode & 0o004 or entry.type == LINK)
-        info.uid, info.gid = (0, 0) if of_root else inside.user
+        info.uid, info.gid = inside.user if own else owner_of(entry, inside.user)
         yield info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
         yield from store.content(entry)
         yield b"\0" * (-entry.size % tarfile.BLOCKSIZE)
     yield b"\0" * tarfile.RECORDSIZE
 
 
-def beginning(
-    store: Store,
-    digest: str,
-    destination: str,
-    volume: str,
-    inside: Inside,
-    entries: Iterable[Entry] | None = None,
-) -> Iterator[bytes]:
-    """Yield the archive for a new volume, or some `entries` for an older one, and note which bundle the volume has."""
-    yield from archive(store, digest, destination, inside, entries)
-    store.begin(volume, digest)
+def owner_of(entry: Entry, user: User) -> User:
+    """Return root for what everybody may read, and else the user of the container."""
+    return (0, 0) if entry.mode & 0o004 or entry.type == LINK else user
 
 
-def update(store: Store, digest: str, destination: str, volume: str, inside: Inside) -> Iterator[bytes]:
-    """Return an archive that brings a volume's files up to date, without those that the workload has changed.
-
-    The engine cannot read from a container while it unpacks an archive there. So this reads everything first.
-    """
-
-    def wanted() -> Iterator[Entry]:
-        for before, entry in changes(store.begun(volume)[1], store.entries(digest)):
-            if before is not None and before.type == entry.type == LINK:
-                yield entry
-                continue
-            there = inside.read(f"{destination}/{text_of(entry.path)}") if entry.type == FILE else None
-            found = None if there is None else tuple(map(digest_of, pieces(there)))
-            if found == (None if before is None else before.chunks):
-                yield entry
-
-    return beginning(store, digest, destination, volume, inside, list(wanted()))
+def beginning(store: Store, digest: str, volume: Mount, inside: Inside) -> Iterator[bytes]:
+    """Yield the archive for a new volume, and note which bundle the volume has."""
+    yield from archive(store, digest, volume.destination, inside)
+    seed_note(volume.source, store, digest, inside.user)
 
 
 def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:

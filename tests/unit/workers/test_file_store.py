@@ -20,7 +20,7 @@ from node.volume.people import keeper
 from workers.executors.base import Inside
 from workers.files.fetching import obtain
 from workers.files.store import Absent, Store
-from workers.files.trees import archive, beginning, tree_of, update
+from workers.files.trees import archive, tree_of
 
 LARGE = bytes(range(256)) * 4_000
 
@@ -83,31 +83,6 @@ def test_a_single_file_is_mounted_as_a_file(tmp_path: Path, folder: Path) -> Non
         fileobj=io.BytesIO(b"".join(archive(store, digest, "/model.bin", Inside((0, 0), {}.get))))
     ) as tar:
         assert tar.getnames() == ["model.bin"]
-
-
-def test_a_changed_folder_updates_a_volume_where_the_workload_has_not(tmp_path: Path) -> None:
-    store, top = Store(tmp_path / "store"), tmp_path / "config"
-    top.mkdir()
-    for name in ("same", "mine", "theirs", "both", "gone"):
-        (top / name).write_text("old")
-    first = filled(store, top)
-    b"".join(beginning(store, first, "/c", "app_config", Inside((0, 0), {}.get)))
-    assert store.begun("app_config")[0] == first
-
-    for name in ("mine", "both", "gone", "new"):
-        (top / name).write_text("new")
-    second = filled(store, top)
-    there = {"/c/same": "old", "/c/mine": "old", "/c/theirs": "changed", "/c/both": "changed"}
-
-    def read(path: str) -> Iterator[bytes] | None:
-        return iter([there[path].encode()]) if path in there else None
-
-    packed = update(store, second, "/c", "app_config", Inside((0, 0), read))
-    there.clear()  # the engine cannot read while it unpacks
-    data = b"".join(packed)
-    with tarfile.open(fileobj=io.BytesIO(data)) as tar:
-        assert tar.getnames() == ["c/mine", "c/new"]
-    assert store.begun("app_config")[0] == second
 
 
 class Played:

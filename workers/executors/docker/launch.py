@@ -150,6 +150,10 @@ class Launch:
         copied = {place for place, _ in request.copies}
         if new := [mount for mount in request.mounts if mount.new and mount.destination not in copied]:
             volumes.fill(self._engine, self._inspect(container), new)
+        for merge in request.merges:
+            with self._engine.errors("looking for its user"):
+                user = self._user(container)
+            merge(user)
         if request.scripts and not resumed:
             with self._engine.errors("copying the provision scripts"):
                 environment = self._inspect(container)["Config"].get("Env") or ()
