@@ -239,6 +239,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         "update": Verb(UPDATE),
         "plan": Verb(f"{UPDATE}/plan"),
         "rollback": Verb(f"{UPDATE}/rollback"),
+        "scale": Verb(f"{UPDATE}/scale"),
         "promote": Verb(f"{UPDATE}/promote"),
         "cancel": Verb(f"{UPDATE}/cancel"),
         "difference": Verb("/dms/node/deployment/info/difference"),

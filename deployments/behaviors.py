@@ -40,7 +40,6 @@ from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from deployments.sharing.teams import demand_owner, own_team, team_set
 from deployments.submit import deployment_submit, name_of, read_given, warnings_before
-from deployments.version.selectors import wanted_in
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -270,7 +269,9 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
             str(row): {stream: _log_text(row, LogQuery(stream=stream)) for stream in ("stdout", "stderr")}
             for row in allocations
         }
-    services = {name: one.spec.service for name, one in wanted_in(deployment.version_id).items()}
+    services = {
+        name: one.get("copy_of") for name, one in deployment.ensemble["V1"].get("allocations", {}).items()
+    }
     return messages.DeploymentInfoResponse(
         id=deployment.pk,
         name=deployment.name,
@@ -281,7 +282,7 @@ def deployment_info(call: Call, request: messages.DeploymentInfoRequest) -> mess
         reasons=deployment.reasons,
         manifest=manifest_of(deployment),
         allocations=[
-            allocation_view(row) | {"service": services.get(row.name, row.name)} for row in instances
+            allocation_view(row) | {"service": services.get(row.name) or row.name} for row in instances
         ],
         events=[
             dict(row) | {"at": row["at"].isoformat()}

@@ -12,6 +12,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.change import messages, selectors
 from deployments.change.outlook import Outlook, demand_price_agreed, outlook_of, outlook_of_first, what_stays
+from deployments.change.scale import change_scaled
 from deployments.change.services import Change, change_apply, change_of, lock
 from deployments.content.services import Counts
 from deployments.engine.changes import update_cancel, update_promote
@@ -59,6 +60,17 @@ def deployment_rollback(call: Call, request: messages.RollbackRequest) -> messag
     return applied(call, _back(call, deployment, target), request, f"back to version {target.number}")
 
 
+@behavior(
+    f"{selectors.UPDATE}/scale", request=messages.ScaleRequest, response=messages.UpdateResponse, changes=True
+)
+def deployment_scale(call: Call, request: messages.ScaleRequest) -> messages.UpdateResponse:
+    """Give services other numbers of copies, as the next version. The copies that stay keep running."""
+    deployment = deployment_get(call.invoker, request.id, to=call.path)
+    change = change_scaled(deployment, call.invoker, request.replicas, spread=request.spread)
+    note = " ".join(f"{name}={count}" for name, count in request.replicas.items())
+    return applied(call, change, request, f"scale {note}")
+
+
 def _forth(call: Call, deployment: Deployment, given: Given, *, pull: bool) -> Change:
     counts = Counts.TAGS if pull else Counts.SECRETS
     return change_of(
@@ -103,16 +115,17 @@ def applied(
 )
 def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> messages.ChangePlanResponse:
     """Say what a version would change, where there would be a gap, whether it fits, and what it would cost."""
+    if sum(one is not None for one in (request.ensemble, request.to, request.replicas)) > 1:
+        text = "Ensemble, To, Replicas: a version is an ensemble, an earlier one, or has other copies"
+        raise Refusal("invalid_request", text, hint="give only one of them")
     if request.ensemble is None:
         deployment = deployment_get(call.invoker, request.id or request.name, to=call.path)
+        if request.replicas:
+            return planned(change_scaled(deployment, call.invoker, request.replicas, spread=request.spread))
         target = _target(deployment, request.to)
         plan = planned(_back(call, deployment, target))
         return plan.model_copy(update={"to": target.number, "notes": [*plan.notes, VOLUMES_STAY]})
     found = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
-    if request.to:
-        raise Refusal(
-            "invalid_request", "To: a version is an ensemble or an earlier one", hint="leave one out"
-        )
     given = read_given(request.ensemble, strict=request.strict)
     name = request.name or name_of(given.parsed.required())
     if found := found or selectors.applied_to(call.invoker, name, call.path):

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from pydantic import Field
 
 from deployments.change.rules.difference import Difference
 from deployments.change.selectors import Entry
+from deployments.ensemble.limits import SERVICE_COPIES
 from deployments.messages import AGREED_SAYS, PULL_SAYS, DeploymentRequest
 from deployments.rules.names import NAME_MAX
 from node.actors.rules.message import Message
@@ -17,6 +18,9 @@ NUMBER_MAX = 2**31 - 1
 ENSEMBLE_SAYS = "The whole ensemble: YAML or JSON text, or an object."
 STRICT_SAYS = "Refuse an ensemble that causes warnings."
 PRICE_SAYS = "The sum for an hour: amounts by currency, unpriced (how many parts have no price), words."
+REPLICAS_SAYS = "The number of copies, by the name of a service."
+SPREAD_SAYS = "Whether the copies of these services go to different machines. Default: as it is."
+Replicas = dict[str, Annotated[int, Field(ge=0, le=SERVICE_COPIES.most, strict=True)]]
 
 
 class ChangeOptions(Message):
@@ -60,6 +64,14 @@ class RollbackRequest(ChangeOptions):
     )
 
 
+class ScaleRequest(ChangeOptions):
+    """A deployment, by id or name, and the numbers of copies that some of its services get."""
+
+    id: str = Field(alias="ID")
+    replicas: Replicas = Field(alias="Replicas", min_length=1, description=REPLICAS_SAYS)
+    spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
+
+
 class UpdateResponse(Message):
     """`OK` means that the version is accepted. Its entry in the history tells how far its update is."""
 
@@ -71,9 +83,9 @@ class UpdateResponse(Message):
 
 
 class ChangePlanRequest(Message):
-    """An ensemble, or the number of an earlier version, as the next version of a deployment.
+    """An ensemble, the number of an earlier version, or numbers of copies, as the next version of a deployment.
 
-    With neither, it is the last version that was up before.
+    With none of them, it is the last version that was up before.
     """
 
     id: str = Field("", alias="ID", description="The deployment, by id or name. Empty: `Name` says which.")
@@ -86,6 +98,8 @@ class ChangePlanRequest(Message):
     )
     ensemble: str | dict[str, Any] | None = Field(None, alias="Ensemble", description=ENSEMBLE_SAYS)
     to: int | None = Field(None, alias="To", ge=1, le=NUMBER_MAX, description="As for a rollback.")
+    replicas: Replicas | None = Field(None, alias="Replicas", min_length=1, description=REPLICAS_SAYS)
+    spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
     strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
 

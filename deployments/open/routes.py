@@ -64,9 +64,7 @@ def route_of(deployment_id: str, name: str) -> Route:
     ]
     copies = [copy for copy in running if copy.ready] or running
     updating = deployment.update_id is not None or deployment.status == states.UPDATING
-    changing = not deployment.stopping and any(
-        not row.current or (updating and _in_transit(row)) for row in rows
-    )
+    changing = not deployment.stopping and any(_in_transit(row, updating=updating) for row in rows)
     first = next((row for row in rows if row.current), None)
     if first is None:
         return Route((), changing, f"{deployment.name} has no copy of {name}")
@@ -79,10 +77,12 @@ def _works(row: Allocation) -> bool:
     return healthy or (row.health == HealthState.NONE and row.up_at is not None)
 
 
-def _in_transit(row: Allocation) -> bool:
-    """Say whether a current instance makes way for another one, or is on its way up."""
+def _in_transit(row: Allocation, *, updating: bool) -> bool:
+    """Say whether an instance makes way for another one, or is on its way up to take over."""
+    if not row.current:  # another site may follow some moments after the end of the update
+        return updating or row.desired != Desired.STANDBY
     starts = row.desired != Desired.STOP and row.status not in states.ALLOCATION_TERMINAL
-    return row.desired == Desired.RETIRE or (starts and row.up_at is None)
+    return updating and (row.desired == Desired.RETIRE or (starts and row.up_at is None))
 
 
 def named(deployment: Deployment, name: str) -> Q:

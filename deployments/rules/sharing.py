@@ -62,6 +62,7 @@ _MANAGE = (
     "/dms/node/deployment/update/plan",
     "/dms/node/deployment/update/promote",
     "/dms/node/deployment/update/rollback",
+    "/dms/node/deployment/update/scale",
     "/dms/node/image/delete",
     "/dms/node/vm/stop",
     "/dms/node/volume/delete",

@@ -86,6 +86,7 @@ VERBS: dict[str, tuple[str, str]] = {
     "apply": ("dmsweb.cli.change.apply:apply", "Create a deployment, or change it to its next version."),
     "history": ("dmsweb.cli.change.versions:history", "List the versions of a deployment, or compare two."),
     "rollback": ("dmsweb.cli.change.versions:rollback", "Go back to an earlier version."),
+    "scale": ("dmsweb.cli.change.scale:scale", "Give services other numbers of copies."),
     "promote": ("dmsweb.cli.change.versions:promote", "Let an update go on beyond its canaries."),
     "ask-above": (
         "dmsweb.cli.accounts.price:ask_above",
@@ -185,7 +186,7 @@ VERBS: dict[str, tuple[str, str]] = {
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
     "Deploy": "run deploy plan ask-above validate translate vm",
-    "Change": "apply history rollback promote",
+    "Change": "apply history rollback scale promote",
     "Look": "get ps show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
     "Use what runs": "exec cp open publish forward",

@@ -92,6 +92,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/update": "change {EnsembleID:deployment}",
     "/dms/node/deployment/update/cancel": "cancel the update of {ID:deployment}",
     "/dms/node/deployment/update/promote": "promote the update of {ID:deployment}",
+    "/dms/node/deployment/update/scale": "scale {ID:deployment}",
     "/dms/node/deployment/update/rollback": "roll {ID:deployment} back[ to version {To}]",
     "/dms/node/deployment/team": Either(
         "Team", "", "share {ID:deployment} with {Team:team}", "stop sharing {ID:deployment} with a team"

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -99,6 +100,7 @@ async def _http(scope: dict[str, Any], receive: Any, send: Any) -> None:
     else:
         seen = {name.decode(): value.decode("latin-1") for name, value in scope["headers"]}
         told = {"path": path, "query": scope["query_string"].decode(), "headers": seen}
+        told |= {"host": os.uname().nodename, "version": os.environ.get("VERSION", "")}
         body = json.dumps(told).encode()
         headers += [
             (b"set-cookie", b"mine=1; Domain=localhost; Path=/"),

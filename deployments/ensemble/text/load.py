@@ -342,8 +342,7 @@ def load(
     text = decode(source, report, max_bytes=numbers.ensemble_max_bytes)
     if text is None:
         return None
-    if text.lstrip().startswith("{"):
-        text = _SURROGATES.sub(_astral, text)
+    text = as_yaml(text)
     loader = _Loader(text, report, numbers, literal)
     try:
         return loader.run()
@@ -356,6 +355,11 @@ def load(
         if not marks:
             _syntax(fault, text, report)
         return None
+
+
+def as_yaml(text: str) -> str:
+    """Return a text in the form that YAML's scanner reads. Only JSON may need a change."""
+    return _SURROGATES.sub(_astral, text) if text.lstrip().startswith("{") else text
 
 
 def _astral(match: re.Match[str]) -> str:

@@ -54,6 +54,7 @@ V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
 V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
+D: /dms/node/deployment/update/scale
 V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
@@ -164,6 +165,7 @@ TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
 TEAM_D: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
+TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
 TEAM_V: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/ api/v1/versions/(?P<pk>[/.]+)/
 V: api/v1/versions/
@@ -259,9 +261,11 @@ SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/
 SEE: api/v1/versions/(?P<pk>[/.]+)/
 MANAGE: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
+MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
 SEE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/
 MANAGE: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
+MANAGE: /dms/node/deployment/update/scale
 MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/

@@ -1,0 +1,115 @@
+"""The next version of a deployment whose services get other numbers of copies. Nothing else changes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.change.services import Change, change_of
+from deployments.content.services import Counts
+from deployments.engine.changes import refuse_change
+from deployments.ensemble import Parsed, parse
+from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
+from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.ensemble.problems import suggest
+from deployments.ensemble.text.edit import with_members
+from deployments.models import Deployment
+from deployments.rules.states import UpdateState
+from deployments.version.selectors import ensemble_in
+
+
+def change_scaled(
+    deployment: Deployment, author: Identity, replicas: Mapping[str, int], *, spread: bool | None = None
+) -> Change:
+    """Return the change that gives services so many copies. `spread` None leaves that as each service has it."""
+    refuse_change(deployment)
+    _refuse_paused(deployment)
+    parsed, running = parse(deployment.source), ensemble_in(deployment.version_id)
+    if (written := parsed.written) is None:
+        raise _by_hand(deployment)
+    wanted = dict(written.allocations)
+    for name, count in replicas.items():
+        spec = _service(deployment, written, name)
+        wanted[spec.name] = replace(spec, replicas=count, spread=spec.spread if spread is None else spread)
+    text, parsed = _rewritten(deployment, parsed, wanted)
+    ensemble = _as_it_runs(names_adopted(parsed.required(), running), running)
+    change = change_of(deployment, author, ensemble, source=text, counts=Counts.NOTHING)
+    apart = [one.message for one in parsed.warnings if one.path.endswith(".spread")]
+    return replace(change, notices=[*change.notices, *apart])
+
+
+def _refuse_paused(deployment: Deployment) -> None:
+    """Refuse while an update waits for a person. A new version would replace all copies that it holds back."""
+    update, short = deployment.update, deployment.pk[:8]
+    if update is not None and (update.state == UpdateState.HALTED or update.canary):
+        raise Refusal(
+            "update_undecided",
+            f"the update of {deployment.name} has not reached all copies, and scaling would take it there",
+            status=409,
+            hint=f"decide first: {DMS} promote {short}, or {DMS} cancel {short}",
+        )
+
+
+def _service(deployment: Deployment, written: Ensemble, name: str) -> AllocationSpec:
+    """Return a service by its name, or by the one that it has in a compose file."""
+    specs = written.allocations
+    called = (spec for spec in specs.values() if name in spec.execution.params.get(ALIASES, ()))
+    if any(spec.copy_of and name in (spec.copy_of, spec.name) for spec in specs.values()):
+        raise _by_hand(deployment)
+    found = [specs[name]] if name in specs else list(called)
+    if len(found) > 1:
+        raise _by_hand(deployment)
+    if not found:
+        text = f"{deployment.name} has no service {name[:80]!r}"
+        raise Refusal("no_such_service", text, status=404, hint=suggest(name, specs))
+    return found[0]
+
+
+def _rewritten(
+    deployment: Deployment, parsed: Parsed, wanted: Mapping[str, AllocationSpec]
+) -> tuple[str, Parsed]:
+    """Return the text with the wanted numbers. A second pass mends services that take them from a changed one."""
+    text = deployment.source
+    for _ in range(3):
+        assert parsed.written is not None
+        members = {name: _members(spec, wanted[name]) for name, spec in parsed.written.allocations.items()}
+        if not any(members.values()):
+            return text, parsed
+        text = with_members(text, members)
+        parsed = parse(text)
+        parsed.required()
+    raise _by_hand(deployment)
+
+
+def _members(spec: AllocationSpec, wanted: AllocationSpec) -> dict[str, str]:
+    differ = (key for key in ("replicas", "spread") if getattr(spec, key) != getattr(wanted, key))
+    return {key: str(getattr(wanted, key)).lower() for key in differ}
+
+
+def _as_it_runs(scaled: Ensemble, running: Ensemble) -> Ensemble:
+    """Return the running ensemble with the copies of the scaled one.
+
+    The text does not say all that the site has added to it: which upload an image is, a limit of time, a machine.
+    """
+    services, specs = services_of(running), {}
+    for name, spec in scaled.allocations.items():
+        had = running.allocations.get(name)
+        if had is None and (others := services.get(spec.service)):
+            had = copy_named(others[0], name)
+        specs[name] = replace(had, depends_on=spec.depends_on, copy_of=spec.copy_of) if had else spec
+    nodes = {
+        name: replace(node, peer=running.nodes.get(name, node).peer) for name, node in scaled.nodes.items()
+    }
+    return replace(running, allocations=specs, nodes=nodes, edges=scaled.edges, supervisor=scaled.supervisor)
+
+
+def _by_hand(deployment: Deployment) -> Refusal:
+    return Refusal(
+        "not_scalable",
+        f"the text of {deployment.name} has no place for the number: it lists copies one by one, or merges them in",
+        status=409,
+        hint=f"write `replicas` into the service, or `scale` into its compose file, and use {DMS} apply",
+    )

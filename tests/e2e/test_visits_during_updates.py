@@ -1,0 +1,125 @@
+"""No request through the web address fails while a service is updated or scaled, here and on another site."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import httpx
+import pytest
+
+from tests.e2e.test_forward import forwarded
+from tests.e2e.test_open_elsewhere import sites as sites
+from tests.e2e.working import call, deploy, ensemble, info, reached, shut_down
+from tests.support.services import wait_for
+from tests.support.site import Site
+from tests.support.web_service import PORT, web_image
+
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("visits_during_updates")]
+PAUSE_S = 0.04  # two clients make up to 50 requests a second
+
+
+@pytest.fixture(scope="module")
+def image() -> Iterator[str]:
+    with web_image(tag="dms-test/visited:1") as tag:
+        yield tag
+
+
+def version(image: str, number: int, **more: Any) -> dict[str, Any]:
+    tree = ensemble("", image=image, **more)
+    one = tree["allocations"]["one"]
+    one["execution"] = {"type": "docker", "image": image, "environment": [f"VERSION={number}"]}
+    one["resources"] |= {"cpu": {"cores": 0.1}, "ram": {"size": "128MiB"}}
+    return tree
+
+
+class Visited:
+    """A published service, and the answers that its visitors have got."""
+
+    def __init__(self, site: Site, key: str) -> None:
+        self.site, self.key = site, key
+        name = call(site, "publish", EnsembleID=key, Port=PORT, Access="everybody")["WebName"]
+        self.host = f"{name}.localhost"
+        self.failures: list[str] = []
+        self.count = 0
+
+    def client(self) -> httpx.Client:
+        return httpx.Client(base_url=self.site.url, headers={"Host": self.host}, trust_env=False, timeout=60)
+
+    def answering(self) -> set[tuple[str, str]]:
+        """Return the copies that answer strangers, each with its version."""
+        found = set()
+        with self.client() as http:
+            for _ in range(30):
+                http.cookies.clear()
+                told = http.get("/").json()
+                found.add((told["host"], told["version"]))
+        return found
+
+    def change(self, verb: str, **payload: Any) -> None:
+        call(self.site, verb, **payload)
+
+        def state() -> str:
+            latest = call(self.site, "info/history", ID=self.key, Limit=1)["Versions"][0]["update"]["state"]
+            return "" if latest == "rolling" else str(latest)
+
+        ended = wait_for(state, timeout_s=240, what="the end of the update", every_s=0.5)
+        assert ended == "done", info(self.site, self.key)["Events"][-15:]
+
+    def apply(self, tree: dict[str, Any]) -> None:
+        self.change("update", EnsembleID=self.key, Ensemble=json.dumps(tree))
+
+    def _load(self, method: str, over: threading.Event) -> None:
+        with self.client() as http:
+            while not over.wait(PAUSE_S):
+                http.cookies.clear()
+                answer = http.request(method, "/hash", content=b"row" if method == "POST" else None)
+                self.count += 1
+                if answer.status_code != 200:
+                    self.failures.append(f"{method} {answer.status_code} {answer.text}")
+
+    @contextmanager
+    def loaded(self) -> Iterator[None]:
+        over = threading.Event()
+        with ThreadPoolExecutor(2) as pool:
+            loads = [pool.submit(self._load, method, over) for method in ("GET", "POST")]
+            try:
+                yield
+            finally:
+                over.set()
+        assert [load.result() for load in loads] == [None, None]
+        assert self.count and not self.failures, (self.count, self.failures[:5])
+
+
+def go_through_changes(site: Site, image: str) -> None:
+    key = deploy(site, version(image, 1), Name="visited")
+    try:
+        reached(site, key, "Running")
+        web = Visited(site, key)
+        wait_for(lambda: web.client().get("/").status_code == 200, timeout_s=60, what="an answer", every_s=0.5)
+        with web.loaded(), forwarded(site, "visited", "one", f"0:{PORT}") as (port, _):
+            web.apply(version(image, 2))
+            assert web.answering() == {("one", "2")}
+            web.apply(version(image, 3, update={"order": "stop-first"}))
+            before = info(site, key)["Allocations"][0]["execution_id"]
+            web.change("update/scale", ID=key, Replicas={"one": 3})
+            assert web.answering() == {("one", "3"), ("one-2", "3"), ("one-3", "3")}
+            assert before in [row["execution_id"] for row in info(site, key)["Allocations"]]
+            web.apply(version(image, 4, replicas=3))
+            site.cli("scale", "visited", "one=1", "--wait")
+            assert web.answering() == {("one", "4")}
+            assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).json()["version"] == "4"
+    finally:
+        shut_down(site, key)
+
+
+def test_no_request_fails_on_this_site(site: Site, image: str) -> None:
+    go_through_changes(site, image)
+
+
+def test_no_request_fails_on_another_site(sites: tuple[Site, Site], image: str) -> None:
+    go_through_changes(sites[0], image)

@@ -1,0 +1,219 @@
+"""The web address of a service leads to its copies that are ready, over updates too. Their containers are played."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import httpx
+import pytest
+from asgiref.sync import sync_to_async
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, WebAddress
+from deployments.open.selectors import publications_of
+from deployments.outside import OUTSIDE, Unopened
+from dmsweb.asgi import application
+from dmsweb.proxy import front, gate
+from node.actors.invocation import invoke
+from node.outside import OUTSIDE as OF_THE_NODE
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import played, service, tree, worked
+from workers.connection import copies
+
+pytestmark = pytest.mark.django_db(transaction=True)
+STOP_FIRST = {"order": "stop-first"}
+
+
+class Shop:
+    """A published service `web`. Each running instance answers with its name and its version."""
+
+    def __init__(self, people: Any) -> None:
+        self.people = people
+        self.closed: set[str] = set()  # they refuse connections
+        self.mute: set[str] = set()  # they take a request, and give no answer
+        self.heard: list[str] = []
+        self.refused = asyncio.Event()
+
+    def ask(self, verb: str, **payload: Any) -> dict[str, Any]:
+        path = f"/dms/node/deployment/{verb}"
+        return invoke(identity=self.people.identity("bob"), path=path, payload=payload, source="rest").wire()
+
+    def run(self, **services: Any) -> None:
+        given = tree(**services) | {"metadata": {"name": "shop"}}
+        self.row = world.submit(self.people.node, self.people.identity("bob"), given)
+        played(self.row)
+        self.ask("publish", EnsembleID="shop", AllocationName="web", Port=80, Access="everybody")
+
+    def apply(self, *, node: str = "here", play: bool = True, **services: Any) -> None:
+        given = {
+            "allocations": tree(**services)["allocations"],
+            "nodes": {node: {"allocations": [*services]}},
+        }
+        self.ask("update", EnsembleID="shop", Ensemble=json.dumps(given))
+        if play:
+            played(self.row)
+
+    def until(self, **state: Any) -> None:
+        """Play the update until an instance is in this state."""
+        while deployment_advance(self.row.pk) and not Allocation.objects.filter(**state).exists():
+            assert worked(self.row)
+
+    async def open(self, key: str, port: int, factory: Any) -> Any:
+        row = await Allocation.objects.select_related("version").aget(pk=key)
+        if row.status != "running" or row.name in self.closed:
+            self.refused.set()
+            raise Unopened("port_closed", f"nothing listens on port {port} of {row}")
+        serve = partial(self._serve, row.name, f"{row.name} {row.version.number}".encode())
+        async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+            made = await asyncio.get_running_loop().create_connection(
+                factory, *server.sockets[0].getsockname()
+            )
+            await asyncio.sleep(0.01)  # the server accepts it
+        return made
+
+    async def _serve(self, name: str, text: bytes, reader: Any, writer: asyncio.StreamWriter) -> None:
+        while head := await reader.read(10_000):
+            self.heard.append(head.decode())
+            if name in self.mute:
+                break
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(text), text))
+        writer.close()
+
+
+def visitor() -> httpx.AsyncClient:
+    return httpx.AsyncClient(transport=httpx.ASGITransport(application), base_url="http://shop.localhost")
+
+
+async def strangers(count: int = 40, method: str = "GET") -> set[str]:
+    """Return the answers to so many visitors without cookies."""
+    return {(await visitor().request(method, "/")).text for _ in range(count)}
+
+
+async def do(work: Callable[..., Any], **given: Any) -> Any:
+    return await sync_to_async(work)(**given)
+
+
+@pytest.fixture
+async def shop(people: Any, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Shop]:
+    made = Shop(people)
+    monkeypatch.setattr(OF_THE_NODE, "probe", None)
+    monkeypatch.setattr(OUTSIDE, "connections", made)
+    monkeypatch.setattr(front, "GATE", gate.Gate())
+    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=1e-6))
+    yield made
+
+
+async def test_only_ready_copies_get_visitors(shop: Shop) -> None:
+    await do(shop.run, web=service(replicas=4))
+    await Allocation.objects.filter(name="web-1").aupdate(up_at=None)
+    await Allocation.objects.filter(name="web-2").aupdate(health="unhealthy")
+    assert await strangers() == {"web-3 1", "web-4 1"}
+
+
+async def test_a_visitor_stays_with_a_copy_while_that_is_ready(shop: Shop) -> None:
+    await do(shop.run, web=service(replicas=2))
+    browser = visitor()
+    first = (await browser.get("/")).text
+    await do(shop.apply, web=service(replicas=5))
+    assert {(await browser.get("/")).text for _ in range(10)} == {first}
+    await Allocation.objects.filter(name=first.split()[0]).aupdate(health="unhealthy")
+    second = (await browser.get("/")).text
+    await Allocation.objects.aupdate(health="healthy")
+    assert second != first
+    assert {(await browser.get("/")).text for _ in range(10)} == {second}
+    assert not any("dms_copy" in head for head in shop.heard)
+
+
+async def test_a_single_public_service_sets_no_cookie(shop: Shop) -> None:
+    await do(shop.run, web=service())
+    assert not (await visitor().get("/", headers={"accept": "text/html"})).cookies
+
+
+async def test_what_was_not_sent_goes_to_another_copy(shop: Shop) -> None:
+    await do(shop.run, web=service(replicas=2))
+    shop.closed = {"web-1"}
+    assert await strangers(20, "POST") == {"web-2 1"}
+    shop.closed = {"web-1", "web-2"}
+    assert (await visitor().post("/")).status_code == 502
+
+
+@pytest.mark.parametrize(("method", "times"), [("POST", 1), ("GET", 2)])
+async def test_only_a_safe_request_without_an_answer_is_repeated(shop: Shop, method: str, times: int) -> None:
+    await do(shop.run, web=service(replicas=3))
+    shop.mute = {"web-1", "web-2", "web-3"}
+    assert ((await visitor().request(method, "/")).status_code, len(shop.heard)) == (502, times)
+
+
+async def test_an_outdated_route_fails_no_request(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_route_s=600))
+    await do(shop.run, web=service())
+    assert await strangers(1, "POST") == {"web 1"}
+    await do(shop.apply, web=service(2))
+    assert await strangers(2, "POST") == {"web 2"}
+
+
+async def test_a_kept_connection_does_not_lead_to_a_replaced_instance(shop: Shop) -> None:
+    await do(shop.run, web=service())
+    assert await strangers(2) == {"web 1"}
+    await do(shop.apply, web=service(2), play=False)
+    await do(shop.until, desired="retire", status="running")
+    assert await strangers(2) == {"web 2"}
+
+
+async def test_requests_wait_through_a_gap(shop: Shop) -> None:
+    await do(shop.run, web=service())
+    await do(shop.apply, web=service(2, update=STOP_FIRST), play=False)
+    await do(shop.until, desired="retire")
+    shop.closed = {"web"}
+    waiting = asyncio.gather(*(visitor().post("/") for _ in range(10)))
+    await do(shop.until, current=True, version__number=2)
+    await sync_to_async(world.started)(await Allocation.objects.aget(version__number=2))
+    await shop.refused.wait()
+    shop.closed = set()
+    assert {answer.text for answer in await waiting} == {"web 2"}
+
+
+async def test_after_a_long_gap_the_page_says_why(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copies, "NUMBERS", replace(NUMBERS, visit_wait_s=0.3))
+    await do(shop.run, web=service())
+    await do(shop.apply, web=service(2, update=STOP_FIRST), play=False)
+    await do(shop.until, desired="retire")
+    answer = await visitor().get("/", headers={"accept": "text/html"})
+    assert (answer.status_code, answer.headers["retry-after"]) == (503, "2")
+    assert "It is being updated" in answer.text
+
+
+async def test_a_stopped_service_lets_nobody_wait(shop: Shop) -> None:
+    await do(shop.run, web=service())
+    await Allocation.objects.aupdate(status="stopped", desired="stop", ended_at=timezone.now())
+    answer = await visitor().get("/")
+    assert (answer.status_code, answer.text) == (409, "allocation here.web is stopped\n")
+
+
+async def test_an_address_lasts_over_scaling_and_another_ensemble_node(shop: Shop) -> None:
+    await do(shop.run, web=service(), db=service())
+    await do(shop.apply, web=service(replicas=0), db=service())
+    await do(shop.apply, web=service(replicas=2), db=service(), node="there")
+    assert await strangers() == {"web-1 3", "web-2 3"}
+    for name in ("web", "there.web", "web-2"):
+        asked = {"EnsembleID": "shop", "AllocationName": name, "Port": 80, "Web": True}
+        assert (await do(shop.ask, verb="open", **asked))["WebName"] == "shop"
+    assert (await WebAddress.objects.aget()).allocation == "there.web"
+
+
+async def test_the_publication_of_a_dropped_service_ends(shop: Shop) -> None:
+    await do(shop.run, web=service(), db=service())
+    await do(shop.apply, db=service(2), play=False)
+    await do(shop.ask, verb="update/cancel", ID="shop")
+    await do(played, row=shop.row)
+    assert await do(publications_of, deployment_id=shop.row.pk)
+    await do(shop.apply, db=service())
+    await do(shop.apply, db=service(), web=service())
+    assert (await visitor().get("/")).status_code == 401
