@@ -100,7 +100,9 @@ def go_through_changes(site: Site, image: str) -> None:
     try:
         reached(site, key, "Running")
         web = Visited(site, key)
-        wait_for(lambda: web.client().get("/").status_code == 200, timeout_s=60, what="an answer", every_s=0.5)
+        wait_for(
+            lambda: web.client().get("/").status_code == 200, timeout_s=60, what="an answer", every_s=0.5
+        )
         with web.loaded(), forwarded(site, "visited", "one", f"0:{PORT}") as (port, _):
             web.apply(version(image, 2))
             assert web.answering() == {("one", "2")}
