@@ -65,7 +65,7 @@ def change_to(
         deployment.save(update_fields=["update"])
     else:
         publications_follow(deployment)
-    if ended and not watched:
+    if ended and not watched and not deployment.only_tasks:
         # Only a launch that is placed as a whole has a deadline, and fails with one of its instances.
         deployment.allocations.exclude(status=Allocation.Status.COMPLETED).update(desired=Desired.RETIRE)
     update = deployment.update

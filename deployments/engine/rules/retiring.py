@@ -164,7 +164,8 @@ def left_behind(facts: Facts, now: datetime) -> Iterator[Action]:
     """Let the ended instances of an ensemble node move with the others, unless somebody has stopped them."""
     if facts.update is not None:
         return  # a task that has completed runs again only if it has changed
-    moving = {one.node for name in facts.missing if (one := facts.current.get(name)) and one.retired}
+    retired = (one for name in facts.missing if (one := facts.current.get(name)) and one.retired)
+    moving = {one.node for one in retired if not facts.outdated(one)}
     moving -= {one.node for one in facts.active}
     if ended := tuple(one for one in facts.instances if one.node in moving and one.desired is Desired.RUN):
         yield Retire("its ensemble node moves", ended)
