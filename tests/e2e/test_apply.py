@@ -79,9 +79,7 @@ def test_only_what_has_changed_is_replaced_and_a_rollback_brings_it_back(
     assert project.history() == ["up"]
 
     done = project.apply("--wait", "--note", "friendlier", greeting="two")
-    assert (done.returncode, done.stdout) == (0, f"{project.name}  Running  version 2 is up\n{key}\n"), (
-        done.stderr
-    )
+    assert (done.returncode, done.stdout) == (0, f"{project.name}  version 2 is up\n{key}\n"), done.stderr
     assert (project.read("web", "/tmp/index.html"), project.executions()["db"]) == (["two"], before["db"])
     stale = project.apply("--base", "1", greeting="three")
     assert (stale.returncode, "they differ in web (environment.GREETING)" in stale.stderr) == (1, True)

@@ -139,7 +139,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
     document, state = session.get(f"/deployments/{key}/"), update["state"]
 
     def people(out: Output) -> None:
-        out.line(f"{document['name']}  {document['status']}  {_words(update, short)}\n{key}")
+        out.line(f"{document['name']}  {_words(update, short)}\n{key}")
         next_step(out, update["reasons"])
 
     session.show(

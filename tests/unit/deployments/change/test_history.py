@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -60,6 +61,7 @@ def test_a_deployment_that_never_ran_launches_each_version_as_a_whole(scene: Sce
     scene.apply(shop(service("broken", cores=1)))
     scene.work()
     assert (scene.row.status, scene.history()) == ("Failed", [(2, "ended"), (1, "superseded")])
+    scene.row.bid_requests.update(created_at=scene.row.created_at - timedelta(minutes=1))  # no pause
     go_through(scene, "web:1")
     assert (scene.row.status, scene.history()[0]) == ("Running", (3, "up"))
 
