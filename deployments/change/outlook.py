@@ -44,7 +44,7 @@ class Outlook:
 def outlook_of_first(owner: Identity, node: Node, given: Given, name: str) -> Outlook:
     """Return the outlook of an ensemble that would be a new deployment."""
     made = plan(owner=owner, node=node, ensemble=given, usage=usage_of(node), name=name)
-    found = difference(Ensemble(), made.trial.ensemble)
+    found = Difference(difference(Ensemble(), made.trial.ensemble).allocations)
     ask = question_about(limit_of(owner), made).why
     return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask)
 

@@ -12,7 +12,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.states import GOING_BACK, UPDATE_ENDED, UpdateState
+from deployments.rules.states import GOING_BACK, UPDATE_ENDED, Status, UpdateState
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.differences import plan_lines
 from dmsweb.cli.common.options import Seconds
@@ -22,6 +22,7 @@ from dmsweb.cli.deployment.show import next_step
 from dmsweb.cli.deployment.waiting import Steps, last_lines, rest, tell_end
 
 UPDATE = "/dms/node/deployment/update"
+LEAVING_S = 30.0
 AT_REST = UPDATE_ENDED | {UpdateState.PAUSED, UpdateState.HALTED}
 
 wait_option = click.option(
@@ -136,7 +137,8 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
             f"the update continues: {DMS} show {short} shows it, {DMS} cancel {short} goes back"
         )
         raise
-    document, state = session.get(f"/deployments/{key}/"), update["state"]
+    state = update["state"]
+    document = _deployment(session, key, LEAVING_S if state == UpdateState.UNDONE else 0)
 
     def people(out: Output) -> None:
         out.line(f"{document['name']}  {_words(update, short)}\n{key}")
@@ -164,6 +166,20 @@ def wait_for_update(
         update = _update(session, key, update["version"]) or update
     steps.tell(last=True)
     return update
+
+
+def _deployment(session: Session, key: str, patience_s: float) -> dict[str, Any]:
+    """Return a deployment once its retired instances have ended. Their logs are complete only then."""
+    began = time.monotonic()
+    while True:
+        document = session.get(f"/deployments/{key}/")
+        if (
+            document["status"] != Status.UPDATING
+            or document["update"]
+            or time.monotonic() >= began + patience_s
+        ):
+            return document
+        rest(began)
 
 
 def _update(session: Session, key: str, number: int) -> dict[str, Any] | None:
