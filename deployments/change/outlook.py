@@ -5,21 +5,23 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from django.utils import timezone
+
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.change.rules.difference import Difference, difference, with_gaps
 from deployments.change.services import Change
+from deployments.engine.fitting import fit_of
 from deployments.ensemble import Parsed
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.plan.services import Plan, plan
-from deployments.price.services import AGREE, limit_of, prices_of, question_about, total_of
+from deployments.price.services import AGREE, limit_of, price_in, prices_of, question_about, total_of
 from deployments.quota.services import quota_reasons
 from deployments.rules import states
 from deployments.rules.reasons import Line, line
-from deployments.rules.versions import narrowed, only
 from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from deployments.volume.places import names_mounted
@@ -68,8 +70,15 @@ def outlook_of(change: Change) -> Outlook:
         )
     ]
     fits = not reasons
-    if fits and (found.starting or not running):
-        made = _placed(change) if running else _planned(deployment, ensemble)
+    gaps: Mapping[str, str] = {}
+    if fits and running:
+        fit = fit_of(deployment, ensemble, usage_of(deployment.orchestrator), timezone.now())
+        fits, reasons, gaps = fit.fits, list(fit.reasons), fit.gaps
+        prices |= {
+            name: price_in(ensemble, name, bid.terms.price, bid.terms.rates) for name, bid in fit.bids.items()
+        }
+    elif fits:
+        made = _planned(deployment, ensemble)
         fits, reasons = made.placeable, made.reasons
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
     after = Total.of(prices.values()) if fits else Total()
@@ -77,33 +86,8 @@ def outlook_of(change: Change) -> Outlook:
     asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
     return Outlook(
-        with_gaps(found, ensemble, {}) if running else found, fits, tuple(reasons), before, after, ask
+        with_gaps(found, ensemble, gaps) if running else found, fits, tuple(reasons), before, after, ask
     )
-
-
-def _placed(change: Change) -> Plan:
-    """Plan the machines on which something starts. An ensemble node moves only if nothing of it stays."""
-    deployment, ensemble, starting = change.deployment, change.ensemble, set(change.difference.starting)
-    homes = dict(deployment.allocations.values_list("ensemble_node", "node__peer_id"))
-    homes = {name: homes[name] for name, node in ensemble.nodes.items() if name in homes and not node.peer}
-    changing = [node for node in ensemble.nodes.values() if not starting.isdisjoint(node.allocations)]
-    # All that the deployment holds counts as free in the plan, so what stays on those machines is planned, too.
-    machines = {node.peer or homes.get(node.name) for node in changing}
-    names = [
-        name
-        for node in ensemble.nodes.values()
-        if None in machines or (node.peer or homes.get(node.name)) in machines
-        for name in node.allocations
-    ]
-
-    def pinned(peers: Mapping[str, str]) -> Plan:
-        return _planned(deployment, only(narrowed(ensemble, names, peers), names))
-
-    made = pinned(homes)
-    movable = {node.name for node in changing if starting.issuperset(node.allocations)} & homes.keys()
-    if made.placeable or not movable:
-        return made
-    return pinned({name: peer for name, peer in homes.items() if name not in movable})
 
 
 def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:

@@ -41,6 +41,12 @@ def won_by(providers: Mapping[str, Node]) -> Won:
     return Won({name: Machine(id=one.pk, name=one.name, site=one.site) for name, one in providers.items()})
 
 
+def pinned(ensemble: Ensemble, names: Sequence[str], homes: Mapping[str, Machine]) -> Ensemble:
+    """Return the ensemble for the bids for these allocations, whose ensemble nodes may have their machines."""
+    nodes = Node.known.in_bulk([one.id for one in homes.values()])
+    return narrowed(ensemble, names, {name: nodes[one.id].peer_id for name, one in homes.items()})
+
+
 def change_in(facts: Facts) -> Change:
     """Return which instances give way to new ones. What an update holds back stays."""
     going = (
@@ -76,7 +82,8 @@ class Bidder:
 
     def ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
         """Begin a round, or go on with the open one, and return how it stands."""
-        deployment, ensemble = self._deployment, self._narrowed(action)
+        deployment = self._deployment
+        ensemble = pinned(ensemble_in(deployment.version_id), action.names, action.machines)
         answers: list[Bid] = []
         if facts.bidding == Open():
             request = deployment.bid_requests.get(round=deployment.attempt)
@@ -129,11 +136,6 @@ class Bidder:
         }:
             wake(PREPARE_NETWORK, deployment.pk, executor, queue=node_queue(deployment.orchestrator_id))
         return None
-
-    def _narrowed(self, action: AskForBids) -> Ensemble:
-        homes = Node.known.in_bulk([one.id for one in action.machines.values()])
-        peers = {name: homes[one.id].peer_id for name, one in action.machines.items()}
-        return narrowed(ensemble_in(self._deployment.version_id), action.names, peers)
 
     def _ahead(self, ensemble: Ensemble) -> Ahead:
         deployment = self._deployment

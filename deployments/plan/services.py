@@ -24,7 +24,7 @@ from deployments.bids.services import bidding
 from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
-from deployments.bids.services.predecessors import predecessors_at
+from deployments.bids.services.predecessors import outdated_at, predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Problem
@@ -98,7 +98,8 @@ def previews(
         return priced, reasons
     listed, silent = sites_to_ask(requested)
     peers = list(Peer.objects.filter(did__in=listed))
-    members = [predecessors_at(owner, requested.claimant.predecessors.ids, peer) for peer in peers]
+    before = requested.claimant.predecessors.ids
+    members = [predecessors_at(owner, before, peer) | outdated_at(requested.outdated, peer) for peer in peers]
     if peers:
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
             for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, members):
@@ -111,7 +112,9 @@ def previews(
 def _asked(
     requested: Requested, peer: Peer, predecessors: Mapping[str, Any]
 ) -> tuple[Peer, list[Answer], str]:
-    document = requested.document(NOBODY, 0) | {"Plan": True, **predecessors}
+    # A site finds the instances of a deployment by its id.
+    key = requested.claimant.holder.deployment_id or NOBODY
+    document = requested.document(key, 0) | {"Plan": True, **predecessors}
     keys = peer_keys(peer)
     items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
     try:
@@ -119,7 +122,7 @@ def _asked(
             of_peer(peer), REQUEST, document | {"Request": items}, timeout_s=NUMBERS.bid_window_s, rounds=2
         ).payload
         listed = answer.get("Bids") if isinstance(answer, dict) else None
-        return peer, [answer_read(item, ensemble_id=NOBODY, nonce=0, keys=keys) for item in listed or ()], ""
+        return peer, [answer_read(item, ensemble_id=key, nonce=0, keys=keys) for item in listed or ()], ""
     except Refusal as refusal:
         return peer, [], refusal.detail
     finally:
@@ -141,6 +144,26 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
         told = answer.reasons or answer.terms.beside
         reasons += [complete({**subject, **one, "peer": node.name}) for one in told]
     return reasons
+
+
+def winners_of(
+    ensemble: Ensemble, names: Sequence[str], priced: Sequence[Priced], standing: Mapping[str, Node]
+) -> tuple[dict[str, Priced], list[Line] | None]:
+    """Return the best bid for each of these ensemble nodes, beside the `standing` ones that have their places.
+
+    If the bids do not suffice, also return the conflicts between them.
+    """
+    priced = [*priced, *(Priced(*item) for item in standing.items())]
+    problem = problem_of(ensemble, names, priced, _links(ensemble, priced), standing=standing)
+    placement, disputes = explain_conflict(problem, matched(problem), [item.terms.beside for item in priced])
+    chosen = (one for one in priced if placement.providers.get(one.ensemble_node) == str(one.node.pk))
+    won = {one.ensemble_node: one for one in chosen if one.ensemble_node in names}
+    return won, None if placement.complete else disputes
+
+
+def _links(ensemble: Ensemble, priced: Sequence[Priced]) -> Sequence[Mapping[str, Any]]:
+    until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
+    return links_between(ensemble, cheapest_first(ensemble, priced), NOBODY, until, light_limits(priced))
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,9 +226,7 @@ def plan(
     ahead = queue.ahead_of(node, demand, owner=owner, deployment=deployment)
     requested = request_of(deployment, config)
     priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
-    until = timezone.now() + timedelta(seconds=NUMBERS.bid_window_s)
-    links = links_between(config, cheapest_first(config, priced), NOBODY, until, light_limits(priced))
-    problem = problem_of(config, list(config.nodes), priced, links)
+    problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
     placement = matched(problem)
     nodes = {str(item.node.pk): item.node for item in priced}
     placement, disputes = explain_conflict(problem, placement, [item.terms.beside for item in priced])

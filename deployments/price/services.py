@@ -151,11 +151,12 @@ def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | N
         name: terms
         for name, *terms in rows.values_list("ensemble_node", "bid__Terms__Price", "bid__Terms__Rates")
     }
+    return {name: price_in(ensemble, name, *terms) for name, terms in last.items()}
 
-    def price(name: str, offered: Any, rates: Any) -> Money | None:
-        with suppress(Unclear):
-            if rates:
-                return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))
-        return money_or_none(offered)
 
-    return {name: price(name, *terms) for name, terms in last.items()}
+def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any) -> Money | None:
+    """Return the price for an hour of a whole ensemble node, by a bid that may be for some of its allocations."""
+    with suppress(Unclear):
+        if rates:
+            return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))
+    return money_or_none(offered)

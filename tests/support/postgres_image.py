@@ -20,7 +20,7 @@ exec postgres -k /tmp -c shared_buffers=8MB -c jit=off
 """
 
 
-def build(client: DockerClient) -> str:
+def build(client: DockerClient, reference: str = REFERENCE) -> str:
     """Make the image on this engine; return its name."""
     programs = Path(require("postgres")).resolve().parent
     require("busybox")
@@ -48,6 +48,6 @@ def build(client: DockerClient) -> str:
         "USER nobody",
         'CMD ["/bin/entry"]',
     ]
-    made.commit(*REFERENCE.split(":"), changes="\n".join(changes))
+    made.commit(*reference.split(":"), changes="\n".join(changes))
     made.remove()
-    return REFERENCE
+    return reference

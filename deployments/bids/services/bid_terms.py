@@ -16,8 +16,9 @@ from deployments.bids.services.locks import lock_s
 from deployments.ensemble.members.machine import KVM
 from deployments.rules.reasons import Line
 from node.capability.services import coordinates_of, place_of, rates_of
+from node.machine.rules.ledger import UNITS
 from node.machine.rules.resources import Resources, sum_of
-from node.machine.services.capacity import UNITS, Spare
+from node.machine.services.capacity import Spare
 from node.models import BenchmarkRun, Node
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.services.peers import told_addresses

@@ -100,9 +100,9 @@ def with_gaps(found: Difference, after: Ensemble, more: Mapping[str, str]) -> Di
     wanted = outline(after)
 
     def item(one: Item) -> Item:
-        if one.fate is not Fate.CHANGES or wanted[one.name].spec.type == AllocationType.TASK:
+        if one.fate not in (Fate.CHANGES, Fate.STAYS) or wanted[one.name].spec.type == AllocationType.TASK:
             return one
-        if gap := wanted[one.name].gap():
+        if one.fate is Fate.CHANGES and (gap := wanted[one.name].gap()):
             return replace(one, gap=gap, hint=_hint(wanted[one.name]))
         return replace(one, gap=more.get(one.name, ""))
 

@@ -19,8 +19,7 @@ def place(facts: Facts, now: datetime) -> Iterator[Action]:
     names = _placeable(facts, now)
     if not names:
         return
-    nodes = facts.nodes_of(names)
-    homes = {node: one for node, one in (former_homes(facts) | _homes(facts)).items() if node in nodes}
+    homes = homes_of(facts, facts.nodes_of(names))
     match facts.bidding:
         case None if _pause_over(facts, now):
             yield AskForBids("they have no place", names, homes)
@@ -54,6 +53,11 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     if leaving and facts.launching:
         return ()
     return tuple(name for name in facts.missing if facts.version[name].node not in leaving)
+
+
+def homes_of(facts: Facts, nodes: tuple[str, ...]) -> dict[str, Machine]:
+    """Return the only machine that is asked for each of these ensemble nodes, where there is one."""
+    return {node: one for node, one in (former_homes(facts) | _homes(facts)).items() if node in nodes}
 
 
 def _homes(facts: Facts) -> dict[str, Machine]:

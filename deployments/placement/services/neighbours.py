@@ -12,10 +12,12 @@ from deployments.bids.rules.request import needed
 from deployments.bids.services.predecessors import Change
 from deployments.ensemble.model import START_FIRST, AllocationSpec, Ensemble, PortSpec
 from deployments.models import Allocation, Deployment
-from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.rules.versions import Wanted
 from deployments.version.selectors import ensemble_in
+from node.machine.rules.lending import lenders_foreseen
 from node.machine.services.ledger import LedgerItem
+from node.models import Volume
 from node.volume.people import keeper
 
 NO_ROOM: Final = "its node has no room for both"
@@ -56,6 +58,11 @@ class Placed:
         """The public port that it has for each private one and protocol."""
         return {(one.private, one.protocol): one.public for one in (self.row.bindings if self.row else ())}
 
+    @property
+    def retired(self) -> bool:
+        """Whether it is being stopped for good."""
+        return self.row is not None and self.row.desired == Desired.RETIRE
+
     def shares_front(self, other: Placed) -> bool:
         """Say whether one front holds the public ports of both."""
         same = (self.node, self.spec.service) == (other.node, other.spec.service)
@@ -63,7 +70,7 @@ class Placed:
 
 
 class Neighbours:
-    """The instances of a deployment on this site's nodes, while new ones are committed."""
+    """The instances of a deployment that have not ended, while new ones are committed."""
 
     def __init__(
         self, deployment: Deployment, wanted: Mapping[str, Wanted], change: Change, *, first: bool = False
@@ -76,7 +83,7 @@ class Neighbours:
     def _live(self) -> list[Placed]:
         if self._first:
             return []
-        rows = self._deployment.instances.filter(node__site="").exclude(status__in=ALLOCATION_TERMINAL)
+        rows = self._deployment.instances.exclude(status__in=ALLOCATION_TERMINAL)
         return [Placed.of(row) for row in rows.order_by("-round")]
 
     @cached_property
@@ -87,11 +94,12 @@ class Neighbours:
     def item(self, new: Placed) -> LedgerItem:
         """Return the demand of an instance. It counts as a neighbour of those that follow."""
         deployment, name = self._deployment, new.spec.name
-        before = [one for one in self._outdated if (one.machine, one.spec.name) == (new.machine, name)]
+        same_name = [one for one in self._outdated if (one.machine, one.spec.name) == (new.machine, name)]
+        before = [one for one in same_name if not one.retired]
         sharing = list(self._sharing(new)) if new.ports else []
         self._with_ports += [new] if new.ports else []
         had: dict[tuple[int, str], int] = {}
-        for one in (*(one for one in sharing if one.shares_front(new)), *before, new, *self._renamed(new)):
+        for one in (*(one for one in sharing if one.shares_front(new)), *same_name, new, *self._renamed(new)):
             had = one.given | had
         drawn = [port for port in new.ports if not port.public]
         former = tuple(had.get((port.private, port.protocol), 0) for port in drawn)
@@ -108,8 +116,8 @@ class Neighbours:
             former_ports=former,
             shares=frozenset(one.key for one in sharing),
             replaces=frozenset(one.key for one in before),
-            beside=bool(before)
-            and not self._wanted[name].gap(back=self._change.back)
+            follows=frozenset(one.key for one in same_name if one.retired),
+            beside=not (before and self._wanted[name].gap(back=self._change.back))
             and not any(self._hinders(one, new, (*new.named, *former), ()) for one in before),
         )
 
@@ -133,8 +141,24 @@ class Neighbours:
         whys = {one.spec.name: why for one in there if (why := self._hinders(one, new, public, lenders))}
         return sorted(whys), whys.get(new.spec.name) or next(iter(whys.values()), "")
 
+    def foreseen(self, new: Sequence[Placed], free: Mapping[str, int]) -> list[tuple[list[str], str]]:
+        """Return `in_way` for new instances of one machine, whose bid says what is `free` without the outdated."""
+        items = [self.item(one) for one in new]
+        old = {
+            one.key: one.row.resources for one in self._outdated if one.row and one.machine == new[0].machine
+        }
+        lenders = lenders_foreseen(items, old, free)
+        return [
+            self.in_way(one, (*item.static_ports, *item.former_ports), lenders.get(one.key, ()))
+            for one, item in zip(new, items, strict=True)
+        ]
+
     def _hinders(self, old: Placed, new: Placed, ports: Collection[int], lenders: Collection[str]) -> str:
         assert old.row is not None
+        if old.retired and old.spec.name == new.spec.name:
+            return (
+                ""  # the engine waits for that one anyway, and its name would also mean the one that serves
+            )
         if any(port.public in ports for port in old.row.bindings) and not old.shares_front(new):
             return PORT
         if self._one_writer(old.row, new.spec):
@@ -143,15 +167,19 @@ class Neighbours:
 
     def _one_writer(self, old: Allocation, new: AllocationSpec) -> bool:
         """Say whether both would write to a volume that nobody has meant them to share."""
-        had = old.workload  # only its row has the unnamed volumes
+        had = old.workload
         common = _written(had) & _written(new)
         if old.name != new.name:
             still = _written(self._wanted[old.name].spec) if old.name in self._wanted else set()
             return had.service != new.service and bool(common - still)
         if self._wanted[new.name].policy(back=self._change.back).order == START_FIRST:
             return False
-        # Its node learns the unnamed volumes of an image at the first start.
-        return bool(common) or old.started_at is None or any(one.unnamed for one in had.volumes)
+        # Its node learns the unnamed volumes of an image at the first start. Another site tells them in its list.
+        unnamed = Volume.objects.filter(
+            node=old.node_id, deployment_key=old.deployment_id, allocation_name=old.name
+        )
+        known = any(one.unnamed for one in had.volumes) or (bool(old.node.site) and unnamed.exists())
+        return bool(common) or old.started_at is None or known
 
 
 def _written(spec: AllocationSpec) -> set[str]:

@@ -15,7 +15,7 @@ def difference_lines(difference: Mapping[str, Any]) -> Iterator[str]:
     """Yield a line for each allocation that differs, with its causes below it, and one for all that stay."""
     untouched = []
     for one in difference["allocations"]:
-        if one["fate"] == "stays" and not one["members"]:
+        if one["fate"] == "stays" and not (one["members"] or one["gap"]):
             untouched.append(one["name"])
             continue
         yield f"{SIGNS[one['fate']]} {one['name']} {one['fate']}"

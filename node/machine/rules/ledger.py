@@ -27,6 +27,8 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
+# Resources that can be split in any way, unlike GPUs.
+UNITS: Final = ("cpu_centicores", "ram_bytes", "disk_bytes")
 # These hold disk space without a line in the ledger. Each comes with the command that shows it.
 STORED: Final = {
     "volumes": f"{DMS} volume list",
@@ -42,6 +44,7 @@ class LedgerItem:
 
     The rest concerns other lines of its deployment. `former_ports`: the numbers that it prefers, or 0. `shares`: the
     lines whose ports it may have, too. `replaces`: its outdated lines. `beside`: it may run while those do.
+    `follows`: outdated lines whose end it awaits in any case.
     """
 
     allocation_id: str
@@ -54,6 +57,7 @@ class LedgerItem:
     shares: frozenset[str] = frozenset()
     replaces: frozenset[str] = frozenset()
     beside: bool = True
+    follows: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

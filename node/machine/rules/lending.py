@@ -11,9 +11,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from node.machine.rules.ledger import Headroom, LedgerItem, LedgerView, decide
+from node.machine.rules.ledger import NOTHING, UNITS, UNKNOWN, Headroom, LedgerItem, LedgerView, decide
 from node.machine.rules.resources import Resources, Shortage, add, sum_of
-from node.machine.rules.succession import Entry, after_end, excess, most_at_once
+from node.machine.rules.succession import ANYBODY, Entry, after_end, excess, most_at_once
 
 
 class Share(NamedTuple):
@@ -62,7 +62,7 @@ class Lending:
 
     def share_out(self, items: Sequence[LedgerItem], outdated: frozenset[str]) -> dict[str, Share] | None:
         """Return the share of each item; None if they fit only when all of them wait for all `outdated` lines."""
-        replacing = (Room(outdated.intersection(item.replaces), (item,)) for item in items)
+        replacing = (Room(outdated.intersection(item.replaces | item.follows), (item,)) for item in items)
         lent = (Room(entry.lenders) for entry in self._waiting if entry.lenders <= outdated)
         rooms, short = [], Room()
         for room in _joined((*replacing, *lent, *(Room(frozenset({key})) for key in sorted(outdated)))):
@@ -88,11 +88,12 @@ class Lending:
         }
 
     def _beside(self, room: Room) -> Room:
-        """Return the room without its lenders, if its items may run beside them and the node has that much."""
+        """Return the room without the lines that its items replace, if there is room to run beside those."""
         if not room.lenders or not all(item.beside for item in room.items):
             return room
-        before = self._taken
-        if alone := self._take(Room(items=self._give_back(room).items)):
+        before, replaced = self._taken, (item.replaces for item in room.items)
+        rest = room.lenders.difference(*replaced, *(entry.lenders for entry in self._waiting))
+        if alone := self._take(Room(rest, self._give_back(room).items)):
             return alone
         self._taken = before
         return room
@@ -129,8 +130,29 @@ class Lending:
         """Say whether a room has something to spare that the `short` one lacks."""
         spare = excess(self._lent(room.lenders), sum_of(list(room.amounts.values())))
         lack = excess(short.need, add(self._lent(short.lenders), excess(self._view.free, self._taken)))
-        units = ("cpu_centicores", "ram_bytes", "disk_bytes", "gpus")
-        return any(getattr(spare, unit) and getattr(lack, unit) for unit in units)
+        return any(getattr(spare, unit) and getattr(lack, unit) for unit in (*UNITS, "gpus"))
+
+
+def lenders_foreseen(
+    items: Sequence[LedgerItem], outdated: Mapping[str, Resources], free: Mapping[str, int]
+) -> dict[str, frozenset[str]]:
+    """Return the lenders of each item on a node of which only a bid is known: what is `free` without the `outdated`.
+
+    A bid says nothing about GPUs. Without figures, nobody is expected to wait.
+    """
+    if any(free.get(unit, -1) < 0 for unit in UNITS):
+        return {}
+
+    def plain(amount: Resources) -> Resources:
+        return Resources(amount.cpu_centicores, amount.ram_bytes, amount.disk_bytes)
+
+    own = [Entry(key, ANYBODY.holder, plain(amount)) for key, amount in outdated.items()]
+    whole = Resources(free["cpu_centicores"], free["ram_bytes"], free["disk_bytes"])
+    held = sum_of([entry.amount for entry in own])
+    lending = Lending(LedgerView(whole, NOTHING, held, excess(whole, held)), UNKNOWN, own, {}, {})
+    keys = frozenset(outdated)
+    shares = lending.share_out([replace(item, resources=plain(item.resources)) for item in items], keys)
+    return {item.allocation_id: shares[item.allocation_id].lenders if shares else keys for item in items}
 
 
 def _joined(rooms: Iterable[Room]) -> list[Room]:

@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from node.machine.rules import ledger as rules
-from node.machine.rules.ledger import LedgerItem
+from node.machine.rules.ledger import UNITS, LedgerItem
 from node.machine.rules.ports import ports_reason, static_reasons
 from node.machine.rules.resources import Resources, add, sum_of
 from node.machine.rules.succession import ANYBODY, Claimant, with_lent
@@ -23,10 +23,6 @@ from node.workers.selectors import away_reasons
 
 # Up to so many GPU demands are matched again for each question. Earlier ones keep the GPUs that they got.
 GPUS_OPEN_MAX = 64
-
-
-# Resources that can be split in any way, unlike GPUs.
-UNITS = ("cpu_centicores", "ram_bytes", "disk_bytes")
 
 
 @dataclass(frozen=True, slots=True)

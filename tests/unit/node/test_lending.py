@@ -184,7 +184,12 @@ def act(node: Node, random: Random, turn: int) -> None:
             random.randint(1, 90), random.randint(1, 4) * GIB, random.randint(1, 20) * GIB, gpus
         )
         replaces = frozenset(random.sample(sorted(outdated), min(len(outdated), random.randint(0, 1))))
-        items.append(item(f"{turn}.{number}", amount, replaces=replaces, beside=random.random() < 0.7))
+        follows = frozenset(
+            random.sample(sorted(outdated - replaces), min(len(outdated - replaces), turn % 2))
+        )
+        items.append(
+            item(f"{turn}.{number}", amount, replaces=replaces, follows=follows, beside=random.random() < 0.7)
+        )
     key, ids = ("shop", frozenset[str]()) if random.random() < 0.85 else (f"next{turn}", frozenset({"shop"}))
     claimant = Claimant(Holder(node.identity.pk, key), Predecessors(ids, outdated=frozenset(outdated)))
     if not own and any(line.predecessors for line in lines):

@@ -9,6 +9,7 @@ import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.engine.fitting import fit_of
 from deployments.models import Allocation, Deployment
 from deployments.placement.services.neighbours import NO_ROOM, PORT, VOLUME
 from deployments.quota.services import quota_set
@@ -16,7 +17,7 @@ from node.machine.services import ledger
 from node.models import PortReservation, Reservation
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import changed, played, service, tree
+from tests.unit.deployments.updating import changed, played, service, tree, worked
 
 pytestmark = pytest.mark.django_db
 DATA = [{"type": "local", "src": "data", "mount_destination": "/data"}]
@@ -35,10 +36,15 @@ def running(**services: dict[str, Any]) -> Deployment:
 
 
 def standing_by(row: Deployment, canary: int = 0, **services: dict[str, Any]) -> dict[str, Allocation]:
-    """Change the deployment; return its new instances by name."""
+    """Change the deployment; return its new instances by name. The dry run must have foreseen their gaps."""
+    row.refresh_from_db()
+    fit = fit_of(row, world.parse_or_refuse(tree(**services))[0], None, timezone.now())
     changed(row, tree(**services), canary=canary)
     deployment_advance(row.pk)
-    return {one.name: one for one in row.instances.filter(desired="standby")}
+    new = {one.name: one for one in row.instances.filter(desired="standby")}
+    if not canary:
+        assert (fit.fits, set(fit.gaps)) == (True, {name for one in new.values() for name in one.in_way})
+    return new
 
 
 def ways(rows: dict[str, Allocation]) -> dict[str, tuple[list[str], str]]:
@@ -64,6 +70,35 @@ def test_nothing_is_in_the_way_on_a_node_with_room_for_both() -> None:
     row = running(web=service(1, cores=1))
     assert ways(standing_by(row, web=service(2, cores=1))) == {"web": ([], "")}
     finished(row)
+
+
+def test_the_room_of_an_instance_that_is_ending_spares_the_next_update_a_gap() -> None:
+    row = running(web=service(1, cores=1))
+    standing_by(row, web=service(2, cores=1))
+    while row.allocations.get().round == 1:
+        assert worked(row)
+        deployment_advance(row.pk)
+    assert Reservation.objects.count() == 2
+    assert ways(standing_by(row, web=service(3, cores=1))) == {"web": ([], "")}
+    finished(row)
+
+
+def test_the_dry_run_says_what_is_missing_beside_what_stays() -> None:
+    row = running(db=service(cores=1), web=service(cores=0.5))
+    larger = world.parse_or_refuse(tree(db=service(cores=1), web=service(cores=1.5)))[0]
+    fit = fit_of(row, larger, None, timezone.now())
+    assert (fit.fits, fit.reasons[0]["message"]) == (False, "cpu: 1.5 cores needed, 1 core available")
+
+
+@pytest.mark.parametrize("port", [0, 20_000])
+def test_copies_share_their_port_while_they_come_change_and_go(port: int) -> None:
+    row = running(web=service(1, ports=[port], replicas=2))
+    [number] = public(row)["web-1"]
+    for version, count in ((1, 3), (2, 3), (3, 2)):
+        new = standing_by(row, web=service(version, ports=[port], replicas=count))
+        assert not any(one.in_way for one in new.values())
+        finished(row)
+        assert list(public(row).values()) == [[number]] * count
 
 
 def test_a_full_node_and_a_full_quota_take_an_update() -> None:
