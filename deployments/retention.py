@@ -13,6 +13,7 @@ from deployments.models import Allocation
 from deployments.open.visits import visits_forget
 from deployments.removal import deployments_forget
 from deployments.rules.states import TRANSFER_OPEN
+from deployments.transfer.incoming import incoming_forget
 from deployments.usage.services import usage_sweep
 from deployments.version.services import versions_forget
 
@@ -131,6 +132,11 @@ RULES: list[Rule] = [
         moment="changed_at",
         kept_s=NUMBERS.event_retention_s,
         only=~Q(state__in=sorted(TRANSFER_OPEN)),
+    ),
+    Swept(
+        model="node.Volume",
+        why="a half-made copy is deleted a day after its site last worked on it",
+        by=incoming_forget,
     ),
     Stays(model="deployments.QueueGroup", why="one for each person and team that has used the site"),
     Stays(model="deployments.PriceLimit", why="one for each person who has set a limit"),

@@ -67,6 +67,7 @@ _LOOK = (
     "/dms/node/usage",
     "/dms/node/vm/image/list",
     "/dms/node/vm/list",
+    "/dms/node/volume/copy/list",
     "/dms/node/volume/info",
     "/dms/node/volume/list",
 )

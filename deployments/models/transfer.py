@@ -37,7 +37,7 @@ class Transfer(models.Model):
         null=True,
         blank=True,
         on_delete=models.SET_NULL,
-        related_name="+",
+        related_name="copied_by",
         help_text="Empty until the target has agreed.",
     )
     update = models.ForeignKey(

@@ -14,6 +14,10 @@ BROWSE_SINCE: Final = "0.2.0"
 FileWork = Literal["look", "read", "pack", "unpack", "delete", "folder"]
 Act = Literal["", FileWork]
 ACTS: Final = frozenset(get_args(FileWork))
+# The work at the two ends of a transfer. Its path is the volume, or SEED for the record of its first files.
+CopyWork = Literal["send", "receive"]
+COPYING: Final = frozenset(get_args(CopyWork))
+SEED: Final = "/seed"
 CHANGING: Final = frozenset({"unpack", "delete", "folder"})
 WORDS: Final = {"unpack": "upload to", "pack": "download", "folder": "new folder"}
 PATH_MAX: Final = 4_096

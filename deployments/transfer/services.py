@@ -15,7 +15,7 @@ from deployments.formats.bundle import FILES_VOLUME
 from deployments.models import Transfer, Update
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE
-from deployments.transfer.incoming import demand_place
+from deployments.transfer.incoming import demand_name, demand_room, demand_welcome
 from deployments.volume.removal import volume_delete
 from node.models import Node, Peer, Volume
 from node.pages.live import changed
@@ -33,8 +33,8 @@ def transfer_open(
 ) -> Transfer:
     """Begin to copy a volume, which may be written meanwhile. Raise Refusal if that cannot work.
 
-    The copy has the volume's name unless it gets another `name`. With `replace`, a volume of that name on the target
-    becomes the copy. Its former content is then lost, also if the transfer does not finish.
+    The copy has the volume's name unless it gets another `name`. With `replace`, it begins with the files of the
+    target's volume of that name, which stays whole until the finished copy takes its place.
     """
     name = name or volume.name
     with transaction.atomic():
@@ -75,7 +75,11 @@ def demand_possible(volume: Volume, target: Node, *, replace: bool = False, name
     if other := busy.first():
         text = f"the volume {name} on {target.name} is part of a copy that has not ended"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {other.pk} ends it")
-    demand_place(target, owner, there, size_bytes=volume.used_bytes, replace=replace)
+    demand_name(there, replace=replace)
+    if not target.site:
+        if not (replace and there):
+            demand_welcome(target, owner, timezone.now())
+        demand_room(target, owner, volume.used_bytes)
     return owner
 
 

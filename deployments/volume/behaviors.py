@@ -61,7 +61,7 @@ def volume_list(call: Call, request: VolumeListRequest) -> VolumeListResponse:
 @behavior("/dms/node/volume/info", request=VolumeInfoRequest, response=VolumeInfoResponse)
 def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
     """Show a volume: its size, its last use, its owner's quota, and the allocations that mount it."""
-    row = _find(call, request)
+    row = volume_meant(call, request)
     users = users_seen([row], call.invoker)[row.pk]
     used, limit = disk_quota(row.owner)
     return VolumeInfoResponse(
@@ -86,7 +86,7 @@ def volume_info(call: Call, request: VolumeInfoRequest) -> VolumeInfoResponse:
 @behavior("/dms/node/volume/delete", request=VolumeDeleteRequest, response=VolumeDeleteResponse, changes=True)
 def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteResponse:
     """Delete a volume with all its files. The request is refused while a deployment mounts it or waits to."""
-    row = _find(call, request)
+    row = volume_meant(call, request)
     demand_on_volume(call.invoker, row, call.path)
     removal.volume_delete(row, call.invoker)
     return VolumeDeleteResponse(ok=True, name=row.name, node=row.node.name, used_bytes=row.used_bytes)
@@ -95,7 +95,7 @@ def volume_delete(call: Call, request: VolumeDeleteRequest) -> VolumeDeleteRespo
 @behavior(FILES, request=VolumeFilesRequest, response=VolumeFilesResponse, changes=True)
 def volume_files(call: Call, request: VolumeFilesRequest) -> VolumeFilesResponse:
     """Work on the files of a volume. The response contains a ticket for a WebSocket that carries them."""
-    row = _find(call, request)
+    row = volume_meant(call, request)
     demand_on_volume(call.invoker, row, call.path)
     if call.source == "peer":
         raise Refusal("files_need_login", "files need a login or an API token of this site", status=409)
@@ -135,7 +135,8 @@ def _node(text: str) -> Node:
     return Node.known.exclude(site="").filter(Q(name=text) | Q(peer_id=text)).first() or node_named(text)
 
 
-def _find(call: Call, request: VolumeInfoRequest) -> Volume:
+def volume_meant(call: Call, request: VolumeInfoRequest) -> Volume:
+    """Return the one volume that a request names. Raise Refusal if the caller sees none, or several."""
     key = f"{request.owner}/{request.name}" if request.owner else request.name
     rows = volumes_visible_to(call.invoker)
     if request.node:
@@ -170,6 +171,7 @@ def _item(row: Volume, users: Users) -> VolumeItem:
         unnamed=declared if row.deployment_name else None,
         missing=row.missing_at is not None,
         disputed=row.disputed,
+        half_made=row.incoming_at is not None,
         owner=row.owner.did if row.owner else "",
         owner_name=str(row.owner) if row.owner else "",
         team=row.team or "",

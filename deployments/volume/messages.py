@@ -34,6 +34,7 @@ class VolumeItem(Message):
     site: str = Field("", alias="Site", description="DID of the site of its node; empty: this one.")
     unnamed: Declared | None = Field(None, alias="Unnamed", description="Null for a volume with a name.")
     missing: bool = Field(False, alias="Missing", description="Its files are gone.")
+    half_made: bool = Field(False, alias="HalfMade", description="It is a copy that is not whole yet.")
     disputed: bool = Field(
         False, alias="Disputed", description="Several people used it; an administrator says whose it is."
     )

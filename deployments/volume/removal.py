@@ -32,7 +32,7 @@ def volume_delete(row: Volume, asker: Identity | None = None) -> None:
     if why := only_listed(node):
         hint = f"its operator can delete it there: {DMS} volume delete {row.stored_as}"
         raise Refusal("older_release", why, status=409, hint=hint)
-    if copying := row.transfers.filter(state__in=TRANSFER_OPEN).first():
+    if copying := (row.transfers.all() | row.copied_by.all()).filter(state__in=TRANSFER_OPEN).first():
         text = f"volume {row.name} is being copied to {copying.target.name}"
         raise Refusal("volume_copied", text, status=409, hint=f"{DMS} volume cancel {copying.pk} ends that")
     if row.missing_at and not node.site:

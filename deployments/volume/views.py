@@ -71,7 +71,9 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         "mounts": mounts_of(volume, users.allocations),
         "quota": disk_quota(volume.owner),
         "may_delete": invocation.may(identity, DELETE) and not listed and (decides or not volume.disputed),
-        "may_files": volume_refused(identity, volume.pk) is None and not listed and not volume.missing_at,
+        "may_files": volume_refused(identity, volume.pk) is None
+        and not listed
+        and not (volume.missing_at or volume.incoming_at),
         "only_listed": listed,
         "people": _people(volume) if decides and volume.node.site else (),
     }

@@ -30,7 +30,11 @@ TOPICS = (
         "Single workloads without an ensemble, and the disk images of virtual machines.",
         "dms/node/container dms/node/vm",
     ),
-    Topic("Volumes", "Folders that outlive the allocations that mount them.", "volumes dms/node/volume"),
+    Topic(
+        "Volumes",
+        "Folders that outlive the allocations that mount them.",
+        "volumes transfers dms/node/volume",
+    ),
     Topic(
         "Secrets",
         "Values that containers get at their start. Nobody can read one back.",

@@ -15,6 +15,7 @@ from deployments.exec.api import ExecSessionViewSet
 from deployments.image.api import ImageViewSet
 from deployments.remote.api import JobViewSet, PartViewSet
 from deployments.secret.api import SecretViewSet
+from deployments.transfer.api import TransferViewSet
 from dmsweb.accounts.api import PersonViewSet
 from dmsweb.accounts.device.api import LoginBeginView, LoginClaimView
 from dmsweb.api.actor import BroadcastView, HandleView, InvokeView, SendView
@@ -56,6 +57,7 @@ router.register("jobs", JobViewSet)
 router.register("tombstones", TombstoneViewSet)
 router.register("exec-sessions", ExecSessionViewSet)
 router.register("nodes", NodeViewSet)
+router.register("transfers", TransferViewSet)
 router.register("volumes", VolumeViewSet)
 router.register("images", ImageViewSet)
 router.register("secrets", SecretViewSet)

@@ -88,6 +88,9 @@ class Volume(Recorded):
         help_text="It is a half-made copy, on which the work last began then. Nothing mounts it.",
     )
     copy_key = models.CharField(max_length=32, blank=True, help_text="The transfer that has copied to it.")
+    becomes = models.CharField(
+        max_length=128, blank=True, help_text="The name of the volume that a half-made copy will replace."
+    )
     stored_as = models.CharField(max_length=128, blank=True, help_text="On another site: its name there.")
     disputed = models.BooleanField(
         default=False, help_text="On another site: several people used it, and each has a row of it."

@@ -17,6 +17,8 @@ from node.volume.rules import charged, settled
 
 # Prefix of the name of a volume that will be deleted. No other volume can have such a name.
 ASIDE = ".deleted-"
+# The same for a copy that will replace a volume.
+BESIDE = ".copy-"
 
 
 def volume_mounted(
@@ -121,9 +123,11 @@ def volumes_found(node: Node, there: Collection[tuple[str, str]], looked_at: dat
     for place, row in rows.items():
         if place in there:
             volume_back(row)
+        elif row.incoming_at:
+            continue
         elif row.name.startswith(".") or row.owner_id is None:
             volume_gone(row)  # no ensemble can name it
-        elif not row.charges and not row.incoming_at and row.created_at < looked_at:
+        elif not row.charges and row.created_at < looked_at:
             volume_missing(row, looked_at)
 
 
@@ -153,19 +157,27 @@ def _room_changed(row: Volume) -> None:
 
 
 def volumes_set_aside(
-    node: Node, rename: Callable[[str, str, str], None], owner: Identity | None = None
+    node: Node, rename: Callable[[str, str, str, str], None], owner: Identity | None = None
 ) -> None:
     """Rename each volume that will be deleted, so that a new one can have its name.
 
-    `rename` does the same with the folder. Its arguments are the owner's folder, the old name and the new name.
+    `rename` does the same with the folder. Its arguments are the owner's folder, the old name, the new name, and the
+    volume that this one replaces, if it is a whole copy. The files of that volume are then those that are set aside.
     """
     wanted = Volume.objects.filter(node=node, delete_wanted=True).exclude(name__startswith=ASIDE)
     if owner is not None:
         wanted = wanted.filter(owner=owner)
-    for row in wanted.order_by("pk"):
-        new_name = f"{ASIDE}{row.pk}"
-        rename(row.folder, row.name, new_name)
-        Volume.objects.filter(pk=row.pk).update(name=new_name)
+    for key in wanted.order_by("pk").values_list("pk", flat=True):
+        with transaction.atomic():
+            for row in wanted.select_for_update().filter(pk=key):
+                replaced = Volume.objects.filter(
+                    node=node, folder=row.folder, name=row.becomes, copy_key=row.copy_key, delete_wanted=False
+                )
+                new_name = f"{ASIDE}{key}"
+                rename(
+                    row.folder, row.name, new_name, row.becomes if replaced.update(measured_at=None) else ""
+                )
+                Volume.objects.filter(pk=key).update(name=new_name)
 
 
 def volume_delete_ask(row: Volume) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from dataclasses import replace
+from functools import partial
 
 from django.conf import settings
 from django.utils import timezone
@@ -14,8 +15,10 @@ from deployments.models import Allocation
 from deployments.outside import Command, Terminal, Unopened
 from deployments.remote.services.routing import site_of
 from deployments.rules import states
+from deployments.rules.browsing import COPYING
 from node.models import Volume
 from node.selectors import local_node
+from node.volume.services import volumes_set_aside
 from workers.browse.packer import name_of
 from workers.browse.room import room_in, room_of
 from workers.browse.source import in_folder, kept
@@ -25,7 +28,8 @@ from workers.files.held import Packing
 from workers.files.results import results_of
 from workers.remote.nodes.client import VOLUME, NodeTerminal, on_other_node
 from workers.remote.terminal import open_remote, open_remote_volume
-from workers.volume.folders import folder_of
+from workers.transfer.here import end_in
+from workers.volume.folders import folder_of, set_aside
 
 logger = logging.getLogger(__name__)
 NO_ANSWER = frozenset({Cause.GONE, Cause.ENGINE_UNREACHABLE})
@@ -59,15 +63,20 @@ class AllocationTerminals:
             raise Unopened("not_found", "the volume no longer exists")
         if volume.missing_at:
             raise Unopened("gone", f"the files of the volume {volume.name} on {volume.node.name} are gone")
+        if bool(volume.incoming_at) != (command.files == "receive"):
+            state = "a copy that is not whole yet" if volume.incoming_at else "whole, and receives no copy"
+            raise Unopened("half_made", f"the volume {volume.name} on {volume.node.name} is {state}")
         if volume.node.site:
             return open_remote_volume(volume, command)
         if on_other_node(volume.node):
             return NodeTerminal(volume.node, volume.pk, command, VOLUME)
+        if volume.copy_key:  # a copy may have just replaced it
+            volumes_set_aside(volume.node, partial(set_aside, settings.DMS_HOME.root), volume.owner)
         folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
         if command.files == "unpack":
             command = replace(command, room=room_of(volume, folder))
         try:
-            return in_folder(folder, command)
+            return end_in(volume, command) if command.files in COPYING else in_folder(folder, command)
         except ExecutorError as error:
             raise Unopened("exec_failed", error.detail) from error
 

@@ -19,6 +19,7 @@ from workers.browse.tree import CHUNK_BYTES
 
 PIPE_BYTES = 1 << 20
 END_S = 5.0
+MODULES = ("browse.tree", "browse.packer", "browse.unpacker", "browse.editor", "browse.program")
 _FOLDER = Path(__file__).parent
 _START = "import sys; sys.path.insert(0, {0!r}); from workers.browse.{1} import main; sys.exit(main())"
 PROGRAM, KEPT = (("-c", _START.format(str(_FOLDER.parents[1]), name)) for name in ("program", "kept"))
@@ -29,11 +30,11 @@ for name, text in {0!r}:
 sys.exit(module.main())"""
 
 
-def program_text() -> str:
-    """Return the program with its modules as one text, for an interpreter that does not have these files."""
-    names = ("tree", "packer", "unpacker", "editor", "program")
+def program_text(modules: Sequence[str] = MODULES) -> str:
+    """Return modules of `workers` as one program, for an interpreter that does not have these files."""
+    paths = {name: _FOLDER.parent / f"{name.replace('.', '/')}.py" for name in modules}
     return _WHOLE.format(
-        [(f"workers.browse.{name}", (_FOLDER / f"{name}.py").read_text(encoding="utf-8")) for name in names]
+        [(f"workers.{name}", path.read_text(encoding="utf-8")) for name, path in paths.items()]
     )
 
 

@@ -12,16 +12,11 @@ from dataclasses import dataclass
 from itertools import chain, takewhile
 from pathlib import Path
 
-from deployments.formats.bundle import FILES_VOLUME
 from deployments.formats.entries import Entry, is_digest
 from workers.files.store import Store, written
+from workers.volume.folders import seed_of
 
 User = tuple[int, int]
-
-
-def seed_of(volume: Path) -> Path:
-    """Return the file with the record for the folder of a volume. It has to travel with the volume."""
-    return volume.parent / FILES_VOLUME / "begun" / volume.name
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import json
 import threading
+import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from socket import IPPROTO_TCP, TCP_USER_TIMEOUT
 from typing import Any
 
 from websockets.exceptions import ConnectionClosed, InvalidHandshake, InvalidURI
@@ -20,14 +23,17 @@ from capabilities.rules.refusal import Refusal
 from deployments.models import Allocation
 from deployments.outside import Command, Unopened
 from deployments.remote.services.routing import Routed, route_to_allocation, route_to_site, site_of
-from deployments.rules.browsing import BROWSE_SINCE
+from deployments.rules.browsing import BROWSE_SINCE, COPYING
 from deployments.volume.remote.messages import FILES
 from deployments.volume.remote.selectors import only_listed
 from node.models import Peer, Volume
 from node.peers.rules.addresses import PIN_MARK
+from node.workers.stopping import cut_when_stopping
 from workers.transport.sockets import socket_to
 
 ALIVE_S = 10.0
+# So many pieces of output may come while input is being sent.
+EARLY_MAX = 16
 
 
 class ConnectionLost(RuntimeError):
@@ -63,10 +69,11 @@ def open_remote_volume(volume: Volume, command: Command) -> RemoteTerminal:
         "Files": command.files,
         "Command": list(command.argv),
     }
-    return _opened(partial(route_to_site, volume.node.site, FILES, asked), volume.name)
+    kind = TurnTerminal if command.files in COPYING else RemoteTerminal
+    return _opened(partial(route_to_site, volume.node.site, FILES, asked), volume.name, kind)
 
 
-def _opened(ask: Callable[[], Routed], what: str) -> RemoteTerminal:
+def _opened(ask: Callable[[], Routed], what: str, kind: type[RemoteTerminal] | None = None) -> RemoteTerminal:
     """Ask a site for a ticket, and open its WebSocket."""
     try:
         answer = ask()
@@ -76,7 +83,7 @@ def _opened(ask: Callable[[], Routed], what: str) -> RemoteTerminal:
     if not path.startswith("/ws/site/exec/"):
         raise Unopened("exec_failed", "the answer of the other site has no path to a terminal")
     socket, address = _connected(answer.places, path)
-    terminal = RemoteTerminal(socket, f"{address} {what}")
+    terminal = (kind or RemoteTerminal)(socket, f"{address} {what}")
     terminal.begin()
     return terminal
 
@@ -117,7 +124,7 @@ class RemoteTerminal:
         self._window = NUMBERS.exec_window_bytes
         self._on_the_way = 0
         self._taken = threading.Condition()
-        self._over = False
+        self._over = self._silent = False
         self._code: int | None = None
         self._problem = ""
 
@@ -139,28 +146,38 @@ class RemoteTerminal:
 
     def read(self) -> tuple[str, bytes] | None:
         """Return the next bytes of the output; None at its end."""
-        while True:
-            try:
-                message = self._socket.recv()
-            except ConnectionClosed as fault:
-                self._end(f"the connection to the site that runs it was lost: {fault}")
-                return None
-            if isinstance(message, bytes):
-                return self._stream, message
-            document = json.loads(message)
-            if "stream" in document:
-                self._stream = "stderr" if document["stream"] == "stderr" else "stdout"
-            elif "taken" in document:
-                with self._taken:
-                    self._on_the_way -= int(document["taken"])
-                    self._taken.notify_all()
-            elif "exit" in document:
-                self._code = int(document["exit"])
-                self._end("")
-                return None
-            elif "error" in document:
-                self._end(str(document["error"].get("detail", "the other site ended it"))[:1000])
-                return None
+        while not self._silent:
+            if piece := self._next():
+                return piece
+        return None
+
+    def _next(self, timeout_s: float | None = None) -> tuple[str, bytes] | None:
+        """Take one message, and return it if it is output."""
+        try:
+            message = self._socket.recv(timeout_s)
+        except ConnectionClosed as fault:
+            self._silent = True
+            self._end(f"the connection to the site that runs it was lost: {fault}")
+            return None
+        if isinstance(message, bytes):
+            return self._stream, message
+        document = json.loads(message)
+        if "stream" in document:
+            self._stream = "stderr" if document["stream"] == "stderr" else "stdout"
+        elif "taken" in document:
+            with self._taken:
+                self._on_the_way -= int(document["taken"])
+                self._taken.notify_all()
+        elif "exit" in document:
+            self._code, self._silent = int(document["exit"]), True
+            self._end("")
+        elif "error" in document:
+            self._silent = True
+            self._end(str(document["error"].get("detail", "the other site ended it"))[:1000])
+        return None
+
+    def _await_room(self) -> None:
+        self._taken.wait()
 
     def _end(self, problem: str) -> None:
         with self._taken:
@@ -174,7 +191,7 @@ class RemoteTerminal:
             part = data[start : start + self._window]
             with self._taken:
                 while not self._over and self._on_the_way + len(part) > self._window:
-                    self._taken.wait()
+                    self._await_room()
                 if self._over:
                     return
                 self._on_the_way += len(part)
@@ -211,3 +228,37 @@ class RemoteTerminal:
         """Close the socket, so that the other site ends the command."""
         self._end("it was closed")
         self._socket.close()
+
+
+class TurnTerminal(RemoteTerminal):
+    """For one thread that writes and reads in turn. It gives up when the other site keeps it waiting."""
+
+    def begin(self) -> None:
+        """Wait until the command runs; Unopened says why it does not."""
+        self._early: list[tuple[str, bytes]] = []
+        link = self._socket.socket
+        cut_when_stopping(link)
+        link.setsockopt(IPPROTO_TCP, TCP_USER_TIMEOUT, int(NUMBERS.transfer_silent_s * 1000))
+        super().begin()
+
+    def read(self) -> tuple[str, bytes] | None:
+        """Return the next bytes of the output; None at its end."""
+        self._until = time.monotonic() + NUMBERS.transfer_silent_s
+        while not self._early and not self._silent:
+            self._await_room()
+        return self._early.pop(0) if self._early else None
+
+    def write(self, data: bytes) -> None:
+        """Send input, no faster than the other site accepts it."""
+        self._until = time.monotonic() + NUMBERS.transfer_silent_s
+        super().write(data)
+
+    def _await_room(self) -> None:
+        left_s = self._until - time.monotonic()
+        # What else the other site may send ends the work, as silence does.
+        with suppress(TimeoutError, ValueError, TypeError, AttributeError):
+            if left_s > 0 and len(self._early) < EARLY_MAX:
+                self._early += filter(None, [self._next(left_s)])
+                return
+        self._silent = True
+        self._end("the other site does not answer")

@@ -1,4 +1,4 @@
-"""Asks other sites about the volumes that this site's people have there, and has them delete some."""
+"""Asks other sites about the volumes that this site's people have there, and has them delete or receive some."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from pydantic import ValidationError
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.models import Transfer
+from deployments.remote.services.routing import route_to_site
+from deployments.rules.states import TransferState
 from deployments.volume.remote import messages
 from deployments.volume.remote.services import volumes_compare
 from node.models import Peer, Volume
@@ -51,3 +54,14 @@ def compare_with(peer: Peer) -> None:
         if not (after := part.next):
             break
     volumes_compare(peer.did, listed, asked_at, whole=not after)
+
+
+def opened_there(transfer: Transfer, asked: messages.ReceiveRequest) -> bool:
+    """Have another site take the copy of a transfer. Return whether it has already become a volume there."""
+    answer = route_to_site(transfer.target.site, messages.RECEIVE, asked.wire())
+    return transfer.state == TransferState.FINISHING and answer.payload.get("Whole") is True
+
+
+def kept_there(transfer: Transfer, asked: messages.ReceiveRequest) -> None:
+    """Have another site make a whole copy a volume."""
+    route_to_site(transfer.target.site, messages.KEEP, asked.wire())

@@ -15,6 +15,7 @@ from workers.tasks import (
     sites,
     stats,
     streams,
+    transfers,
     volumes,
 )
 
@@ -33,5 +34,6 @@ __all__ = [
     "sites",
     "stats",
     "streams",
+    "transfers",
     "volumes",
 ]

@@ -73,8 +73,12 @@ def named_folder(home: Path, owner_did: str, name: str, *, make: bool = True) ->
         )
         raise ExecutorError(Cause.CONFINEMENT, detail)
     folder = owner_folder(home, owner_did)
-    if not make and not os.path.lexists(folder / name):
-        return folder / name
+    return made(folder / name) if make or os.path.lexists(folder / name) else folder / name
+
+
+def made(volume: Path) -> Path:
+    """Return the folder of a volume, and create it if it is missing."""
+    folder, name = volume.parent, volume.name
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
     try:
@@ -120,11 +124,27 @@ def _entries(folder: Path) -> list[os.DirEntry[str]]:
         return []
 
 
-def set_aside(home: Path, folder: str, name: str, new_name: str) -> None:
-    """Rename the folder of a volume, so that a new volume can use the name. Harmless when the folder is gone."""
-    _unfilled(folder_of(home, folder, name)).unlink(missing_ok=True)
+def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str = "") -> None:
+    """Rename the folder of a volume, so that a new volume can use the name. Harmless when the folder is gone.
+
+    If it `replaces` another volume, it takes the name of that one, whose folder is renamed instead.
+    """
+    path = folder_of(home, folder, name)
+    if replaces and os.path.lexists(path):
+        final = folder_of(home, folder, replaces)
+        set_aside(home, folder, replaces, new_name)
+        with suppress(FileNotFoundError):
+            os.link(seed_of(path), seed_of(final))
+        path.rename(final)
+    _unfilled(path).unlink(missing_ok=True)
+    seed_of(path).unlink(missing_ok=True)
     with suppress(FileNotFoundError):
-        folder_of(home, folder, name).rename(folder_of(home, folder, new_name))
+        path.rename(folder_of(home, folder, new_name))
+
+
+def seed_of(volume: Path) -> Path:
+    """Return the path of the record of the files with which the volume in this folder began."""
+    return volume.parent / FILES_VOLUME / "begun" / volume.name
 
 
 def remove_folder(path: Path) -> str:

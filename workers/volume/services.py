@@ -130,6 +130,8 @@ class Sizes:
                 if (row.measured_at is None or mount.new) and row.pk not in self._slow:
                     self.measure(row, within_s=NUMBERS.volume_walk_s)
                 volume_begin(row.pk, allocation.pk)
+            if row.copy_key:
+                self.make_way(allocation)  # a copy may have just replaced it
 
     def end(self, allocation: Allocation) -> None:
         """Measure what an allocation has written before its resources become free. A slow measurement follows later."""
@@ -185,7 +187,7 @@ def copy_awaited(allocation: Allocation) -> str:
 
 def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume, str]]:
     """Yield the volumes or the half-made copies that an allocation would mount, with the names that people know."""
-    names = [one.folder for one in allocation.workload.volumes]
+    names = [one.src for one in allocation.workload.volumes]
     unnamed = Q(deployment_name=allocation.deployment.name, allocation_name=allocation.name)
     rows = Volume.objects.filter(node=allocation.node_id, owner=allocation.owner_id, delete_wanted=False)
     for row in rows.filter(Q(name__in=names) | unnamed, incoming_at__isnull=not incoming):

@@ -43,6 +43,7 @@ class VolumeSerializer(serializers.ModelSerializer[Volume]):
             "measured_at",
             "mounted_at",
             "missing_at",
+            "incoming_at",
             "disputed",
             "created_at",
         )
@@ -52,7 +53,7 @@ class VolumeViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Volume]):
     """Volumes on all nodes of the site, and those of its people on other sites."""
 
     capability: ClassVar = {"": "/dms/node/volume/list", **dict.fromkeys(FILES_ACTIONS, FILES)}
-    verbs: ClassVar = {"destroy": Verb("/dms/node/volume/delete")}
+    verbs: ClassVar = {"destroy": Verb("/dms/node/volume/delete"), "copy": Verb("/dms/node/volume/copy")}
     addressed = ("name", "node", "owner", "id")
     serializer_class = VolumeSerializer
     queryset = Volume.objects.none()

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from capabilities.rules.refusal import not_found
+from capabilities.rules.refusal import Refusal, not_found
 from deployments.outside import Command
 from deployments.remote.allocation_messages import Done
 from deployments.rules.browsing import path_checked
+from deployments.transfer.incoming import incoming_keep, incoming_open
 from deployments.volume.messages import VolumeFilesResponse
 from deployments.volume.remote import messages
 from deployments.volume.remote.selectors import stored_for
 from deployments.volume.removal import volume_delete
 from deployments.volume.tickets import files_ticket
 from node.actors.registry import Call, behavior
-from node.models import Volume
+from node.models import Node, Volume
 
 
 @behavior(messages.LIST, request=messages.StoredListRequest, response=messages.StoredList)
@@ -51,6 +52,27 @@ def stored_files(call: Call, request: messages.StoredFilesRequest) -> VolumeFile
     path, *numbers = request.command
     command = Command(files=request.files, argv=(path_checked(path), *numbers))
     return files_ticket(call, _found(call, request), command, "/ws/site/exec/")
+
+
+@behavior(messages.RECEIVE, request=messages.ReceiveRequest, response=messages.Receiving, changes=True)
+def stored_receive(call: Call, request: messages.ReceiveRequest) -> messages.Receiving:
+    """Begin or continue the copy of a volume of the calling site. It counts as disk, and nothing can mount it."""
+    row = incoming_open(_node(request), call.invoker, request, call.now)
+    return messages.Receiving(whole=not row.incoming_at)
+
+
+@behavior(messages.KEEP, request=messages.ReceiveRequest, response=Done, changes=True)
+def stored_keep(call: Call, request: messages.ReceiveRequest) -> Done:
+    """Make a copy of the calling site a volume, because it is whole."""
+    incoming_keep(_node(request), call.invoker, request, call.now)
+    return Done(ok=True)
+
+
+def _node(request: messages.StoredName) -> Node:
+    node = Node.objects.filter(peer_id=request.peer).first()
+    if node is None:
+        raise Refusal("not_taken", f"this site has no node {request.peer}", status=404)
+    return node
 
 
 def _found(call: Call, request: messages.StoredName) -> Volume:

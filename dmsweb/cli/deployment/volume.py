@@ -1,17 +1,22 @@
-"""`volume`: lists volumes with their sizes, shows one with what mounts it, deletes one, and says whose one is."""
+"""`volume`: lists volumes with their sizes, shows, copies or deletes one, and says whose one is."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Mapping
 from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, about, verb, verbs
+from dmsweb.cli.deployment.waiting import rest
 
-volume = verbs("volume", help="List, show or delete volumes. A named volume stays until somebody deletes it.")
+volume = verbs(
+    "volume", help="List, show, copy or delete volumes. A named volume stays until somebody deletes it."
+)
 
 
 def _size(bytes_: int) -> str:
@@ -46,7 +51,9 @@ def listing(session: Session, node: str) -> None:
     def people(out: Output) -> None:
         rows = [
             [
-                item["Name"] + (" (unnamed)" if item.get("Unnamed") else ""),
+                item["Name"]
+                + (" (unnamed)" if item.get("Unnamed") else "")
+                + (" (being copied)" if item.get("HalfMade") else ""),
                 _content(item),
                 item["Node"],
                 _owner(item),
@@ -175,3 +182,110 @@ def assign(session: Session, name: str, to: str, node: str, new_name: str, numbe
     answer = session.call("/dms/node/volume/assign", about(node, _named(name, number, To=to, As=new_name)))
     text = f"{answer['Name']} on {answer['Node']} belongs to {answer['OwnerName']}"
     session.show(answer, lambda out: out.line(text))
+
+
+@verb(
+    "copy",
+    help="Copy a volume to a node of any site, or under another name. The copy finishes once nothing writes to it.",
+    group=volume,
+)
+@_which
+@click.option(
+    "--to", default="", metavar="MACHINE", help="A node or another site; default: the volume's node."
+)
+@click.option("--as", "new_name", default="", metavar="NAME", help="The name of the copy.")
+@click.option("--replace", is_flag=True, help="The finished copy replaces a volume of its name there.")
+@click.option(
+    "--wait", is_flag=True, help="Show the progress until the copy is whole. Ctrl-C leaves it going."
+)
+def copy(
+    session: Session,
+    name: str,
+    node: str,
+    owner: str,
+    number: int | None,
+    wait: bool,
+    replace: bool,
+    **new: str,
+) -> None:
+    """Invoke /dms/node/volume/copy, then read the progress with /dms/node/volume/copy/list."""
+    payload = _named(name, number, Owner=owner, To=new["to"], As=new["new_name"]) | {"Replace": replace}
+    item = session.call("/dms/node/volume/copy", about(node, payload))
+    if wait:
+        item = _copied(session, item)
+
+    def people(out: Output) -> None:
+        what = (
+            f"{item['Source']} on {item['SourceNode']} is {'' if wait else 'being '}copied to {item['Name']}"
+        )
+        more = f"{_size(item['SentBytes'])} sent" if wait else f"{DMS} volume copies shows copy {item['ID']}"
+        out.line(f"{what} on {item['Node']}; {more}")
+        if item["LeftOut"]:
+            out.line(f"left out: {item['LeftOut']}")
+        if item["Name"] == item["Source"]:
+            out.line(
+                f"deployments stay with the volume that they used last; the copy serves one that names "
+                f"`peer: {item['Peer']}`, and all once the volume on {item['SourceNode']} is deleted"
+            )
+
+    session.show(item, people)
+
+
+def _progress(item: Mapping[str, Any]) -> str:
+    return (
+        f"{item['State'].replace('_', ' ')}, {_size(item['SentBytes'])} sent of {_size(item['TotalBytes'])}"
+    )
+
+
+def _copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
+    """Print the progress of a copy until it is whole, and return it. Raise Refusal if it ends otherwise."""
+    told, began = "", time.monotonic()
+    while item["State"] != "done":
+        if item["State"] in ("failed", "cancelled"):
+            text = f"copy {item['ID']} " + (
+                f"has failed: {item['Reason']}" if item["Reason"] else "was cancelled"
+            )
+            raise Refusal(f"copy_{item['State']}", text, status=409)
+        if (line := _progress(item) + (f": {item['Reason']}" if item["Reason"] else "")) != told:
+            session.output.log(told := line)
+        rest(began)
+        (item,) = session.call("/dms/node/volume/copy/list", {"ID": item["ID"]})["Copies"]
+    return item
+
+
+@verb(
+    "copies",
+    help="List the newest copies of volumes, also those of moves, with their progress.",
+    group=volume,
+)
+def copies(session: Session) -> None:
+    """Invoke /dms/node/volume/copy/list."""
+    answer = session.call("/dms/node/volume/copy/list")
+
+    def people(out: Output) -> None:
+        rows = [
+            [
+                str(item["ID"]),
+                f"{item['Source']} on {item['SourceNode']}" if item["Source"] else "(deleted)",
+                f"{item['Name']} on {item['Node']}" + (" (move)" if item["Moves"] else ""),
+                _progress(item),
+                item["Reason"] or (item["LeftOut"] and f"left out: {item['LeftOut']}"),
+            ]
+            for item in answer["Copies"]
+        ]
+        if rows:
+            out.table(table(["id", "volume", "copy", "state", "note"], rows))
+        else:
+            out.line(f"no copies; begin one: {DMS} volume copy NAME --to MACHINE")
+
+    session.show(answer, people)
+
+
+@verb("cancel", help="End the copying of a volume, and delete what has arrived.", group=volume)
+@click.argument("number", type=click.IntRange(1))
+def cancel(session: Session, number: int) -> None:
+    """Invoke /dms/node/volume/copy/cancel."""
+    item = session.call("/dms/node/volume/copy/cancel", {"ID": number})
+    session.show(
+        item, lambda out: out.line(f"copy {number} to {item['Name']} on {item['Node']}: {item['State']}")
+    )

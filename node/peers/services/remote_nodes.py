@@ -5,14 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from django.db import IntegrityError, transaction
+from django.db.models import Q
 from django.utils import timezone
 
 from capabilities.key.rules.did import DidFault, key_of
 from capabilities.key.rules.keys import PublicKey
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_peer
 from node.actors.rules.handle import Handle
 from node.models import Node, Peer
+from node.selectors import node_named
 
 
 def peer_keys(peer: Peer) -> dict[str, PublicKey]:
@@ -39,6 +42,33 @@ def node_learn(peer: Peer, peer_id: str, handle: Handle, location: Mapping[str, 
         row.location = dict(location)
         Node.known.filter(pk=row.pk).update(location=row.location)
     return row
+
+
+def machine_named(text: str) -> Node:
+    """Return the node of any site with this name or id, or the host node of the site with this name or DID.
+
+    A node that has never bid gets its row from the signed record of its site. Raise Refusal if there is none.
+    """
+    if known := Node.known.exclude(site="").filter(Q(name=text) | Q(peer_id=text)).first():
+        return known
+    try:
+        return node_named(text)
+    except Refusal as refusal:
+        found = [
+            (peer, peer_id, did)
+            for peer in Peer.objects.filter(blocked_at=None)
+            for peer_id, did in ((peer.record or {}).get("peers") or {}).items()
+            if text == peer_id or (did == peer.did and text in (peer.name, peer.did))
+        ]
+        if len(found) != 1:
+            refusal.detail = f"{len(found) or 'no'} nodes of this site or of others are called {text[:200]!r}"
+            refusal.hint += f", and {DMS} peers list the other sites"
+            raise
+    peer, peer_id, did = found[0]
+    if (key := key_of(did)).peer_id() != peer_id:
+        raise Refusal("bad_record", f"{peer} lists the node {peer_id} with the key of another", status=409)
+    known = Node.known.filter(peer_id=peer_id).first()
+    return node_learn(peer, peer_id, Handle(key, did), known.location if known else {})
 
 
 def node_name(peer: Peer, peer_id: str) -> str:

@@ -73,7 +73,9 @@ A: /dms/ensemble/{id}/allocation/start /dms/ensemble/{id}/allocation/health
 A: /dms/ensemble/{id}/allocation/health/register
 A: /dms/ensemble/{id}/allocation/stats /dms/ensemble/{id}/report /dms/ensemble/{id}/state
 A: /dms/deployment/volume/delete /dms/deployment/volume/files /dms/deployment/volume/list
-D: /dms/node/volume/assign
+A: /dms/deployment/volume/keep /dms/deployment/volume/receive
+D: /dms/node/volume/assign /dms/node/volume/copy /dms/node/volume/copy/cancel
+V: /dms/node/volume/copy/list
 A: /dms/allowance/give /dms/allowance/withdraw
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
 V: /dms/organisation/join /dms/organisation/open
@@ -131,6 +133,8 @@ V: api/v1/reservations/(?P<allocation_id>[/]+)/ api/v1/tokens/
 V: POST:deployments/fill/
 V: queue/ usage/ POST:usage/stop/
 V: images/ volumes/ volumes/<int:pk>/ api/v1/images/ api/v1/images/(?P<pk>[/.]+)/
+V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/
+D: POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/ POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 V: api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/
 V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ deployments/
 V: capabilities/
@@ -246,6 +250,7 @@ MANAGE: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployment
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
 MANAGE: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
+OWNER: /dms/node/volume/copy POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 TEAM_MANAGE: DELETE:api/v1/volumes/(?P<pk>[/.]+)/
 OWNER: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/

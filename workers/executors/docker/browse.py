@@ -67,10 +67,10 @@ class Beside:
 
     handle = ""
 
-    def __init__(self, engine: Engine, argument: str, **host: Any) -> None:
+    def __init__(self, engine: Engine, argument: str, source: str = "", **host: Any) -> None:
         self._engine = engine
         self._closed = threading.Lock()
-        source = program_text()
+        source = source or program_text()
         with engine.errors("preparing to read files"):
             client = engine.client()
 
