@@ -18,9 +18,9 @@ from typing import Final
 from deployments.formats.entries import FILE, FOLDER, LINK, NAME_MAX, Entry, Unfit, shown, side_by_side
 from workers.files.editing import Editing
 from workers.files.seeds import User, seed_note, seeds_of
-from workers.volume.folders import seed_of
 from workers.files.store import Store
 from workers.files.trees import owner_of
+from workers.volume.folders import seed_of
 
 # Hears a sentence about a file of the workload.
 Tell = Callable[[str], None]

@@ -17,8 +17,9 @@ from tests.support.require import require
 from workers.executors.docker import browse, folders
 from workers.files import editing
 from workers.files.merging import merge
-from workers.files.seeds import seed_note, seed_of, seeds_of
+from workers.files.seeds import seed_note, seeds_of
 from workers.files.store import Store
+from workers.volume.folders import seed_of
 
 USER = (7, 8)
 # Text by path. A text that begins with -> is a link, and / is an empty folder.
