@@ -244,6 +244,10 @@ class Numbers(BidNumbers):
     step_lease_s: float = 60.0
     allocation_start_timeout_s: float = 300.0
     allocation_stop_grace_s: float = 10.0
+    # An instance that another follows first gets so long for its open connections. One counts as idle after the second
+    # time without traffic, unless its client waits for an answer.
+    allocation_drain_s: float = 10.0
+    allocation_drain_quiet_s: float = 1.0
     starts_at_once: int = 64
     ends_at_once: int = 32
     steps_at_once: int = 16
@@ -265,6 +269,9 @@ class Numbers(BidNumbers):
     # its start, its next attempt counts as up only after the second time.
     allocation_up_s: float = 2.0
     allocation_up_again_s: float = 10.0
+    # After an update it needs its ports, too. One that the ensemble does not name is awaited only for so long.
+    allocation_any_port_s: float = 30.0
+    allocation_port_look_s: float = 0.25
     update_early_ends_max: int = 2
 
     # Defaults and limits of health checks.

@@ -12,6 +12,7 @@ from django.db.models import QuerySet
 
 from deployments.allocation.rules.recovery import sharers
 from deployments.allocation.services.lifecycle import allocations_stop
+from deployments.allocation.services.names import arrange_soon
 from deployments.allocation.services.recovery import START, attempt_again, attempt_end_ask
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.parts import with_environment
@@ -49,6 +50,9 @@ def switch_over(deployment: Deployment, rows: QuerySet[Allocation], *, replacing
         before = Allocation.objects.filter(pk__in=_succeed(deployment, rows))
         before.update(current=False, desired=Desired.RETIRE)
     rows.update(desired=Desired.RUN, current=True)
+    serving = rows.filter(node__site="", status=Status.RUNNING).order_by().values_list("node", flat=True)
+    for node_id in set(serving) if replacing else ():
+        arrange_soon(deployment.pk, node_id)
 
 
 def _succeed(deployment: Deployment, rows: QuerySet[Allocation]) -> list[str]:

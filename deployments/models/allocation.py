@@ -41,6 +41,7 @@ class Allocation(Recorded, Leased):
         "image",
         "image_check",
         "notices",
+        "open_before",
         "lasts_s",
         "detail",
         "progress",
@@ -116,6 +117,12 @@ class Allocation(Recorded, Leased):
         max_length=200,
         blank=True,
         help_text="TCP ports inside that the image or the ensemble names, separated by spaces.",
+    )
+    open_before = models.JSONField(
+        null=True,
+        blank=True,
+        editable=False,
+        help_text="Until an instance of an update is up: the ports that its predecessor had open, such as 80/tcp.",
     )
     held_bytes = models.BigIntegerField(
         default=0,

@@ -25,6 +25,7 @@ from deployments.ensemble.parts import part_of
 from deployments.ensemble.secrets import LOGIN, VARIABLES
 
 REDEPLOY: Final = "redeploy"
+ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
 IN_PLACE: Final = frozenset({"depends_on", "ready_when", "copy_of", "update", "rollback"})
 # The lists of an execution whose order means nothing.
@@ -57,14 +58,16 @@ class Wanted:
             "a task runs only once at a time": spec.type == AllocationType.TASK,
             "its order is stop-first": order == STOP_FIRST,
             "it shares a network with another service": self.shared,
+            "only one instance can have its MAC address": bool(params.get("mac_address")),
             "it uses the machine's network": params.get("network_mode") == HOST_NETWORK,
             "only one instance can hold its public port": self.public and not spec.fronted,
         }
         # The owner may know that two instances get along with these.
         likely = {
-            "only one instance may write to its volume": any(not one.read_only for one in spec.volumes),
+            ONE_WRITER: any(not one.read_only for one in spec.volumes),
             "only one instance may use its GPU": bool(spec.resources.gpus),
             "only one instance may use its device": bool(params.get("devices")),
+            "only one instance may have its hostname": bool(params.get("hostname")),
         }
         reasons = binding if order == START_FIRST else binding | likely
         return next((text for text, holds in reasons.items() if holds), "")

@@ -6,9 +6,12 @@ from functools import partial
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.container import BUILD
+from deployments.ensemble.model import START_FIRST, UpdateSpec
 from deployments.models import Allocation
+from deployments.rules.versions import ONE_WRITER
 from workers.allocation.attempts import upcoming
 from workers.allocation.request import executor_of, request_of
+from workers.executors.base import ExecutionRequest
 from workers.files.fetching import with_files
 from workers.image.cleaning import with_room
 from workers.log.source import Attempt, keep_logs
@@ -26,4 +29,24 @@ def prepare(allocation: Allocation) -> None:
     with_room(attempt.node, partial(executor_of(attempt).prepare, request))
     if request.params.get(BUILD) and Attempt(attempt, attempt.attempt).wrote():
         keep_logs(attempt)  # it may never start
-    attempt.renew(NUMBERS.step_lease_s, progress="")
+    attempt.renew(NUMBERS.step_lease_s, progress="", **_of_predecessor(attempt, request))
+
+
+def _of_predecessor(attempt: Allocation, request: ExecutionRequest) -> dict[str, object]:
+    """Return the fields in which an instance of an update notes what only this node knows of the one before."""
+    if attempt.deployment.running_at is None:
+        return {}
+    rows = attempt.deployment.allocations.filter(name=attempt.name, node=attempt.node_id)
+    before = rows.filter(status=Allocation.Status.RUNNING).first()
+    if before is None:
+        return {"open_before": []}
+    same = before.executor == attempt.executor
+    executor = executor_of(attempt)
+    found: dict[str, object] = {
+        "open_before": sorted((executor.listening(before.execution_id) if same else ()) or ())
+    }
+    order = (attempt.workload.update or UpdateSpec()).order
+    shares = order != START_FIRST and any(volume.unnamed for volume in before.workload.volumes)
+    if attempt.name not in attempt.in_way and (gap := ONE_WRITER if shares else executor.gap(request)):
+        found |= {"in_way": [*attempt.in_way, attempt.name], "gap": gap}
+    return found

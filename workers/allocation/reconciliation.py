@@ -2,6 +2,7 @@
 
 * An allocation whose row says running is finished when its execution has ended.
 * An execution with this node's label is removed when its row has ended or does not exist, unless it is kept.
+* The names and fronts of deployments lead where their rows say.
 * Starts, stops and steps of deployments whose wake-up was lost are done now.
 """
 
@@ -17,6 +18,7 @@ from django.utils import timezone
 from deployments.allocation.services.idle import idle_gpus
 from deployments.allocation.services.kept import containers_kept, kept_of
 from deployments.allocation.services.lifecycle import drop_leases, unfinished_on, with_all
+from deployments.allocation.services.names import deployments_changing
 from deployments.allocation.services.uptime import deployments_settling
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
@@ -30,7 +32,9 @@ from node.selectors import onboarded
 from node.workers.claims import a_worker_has_ended
 from node.workers.rules import on_worker_node
 from workers.allocation.kept import kept_compare
-from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect, settle
+from workers.allocation.names import arranged
+from workers.allocation.readiness import settle
+from workers.allocation.services import REMOVING, advance, allocation_start, allocation_stop, collect
 from workers.executors.base import Cause, Execution, Executor, ExecutorError, State
 from workers.executors.registry import executors
 from workers.files.held import held_expire
@@ -120,6 +124,9 @@ def compare(node: Node) -> None:
             _remove_shared(executor, node)
         except ExecutorError as error:
             logger.warning("listing the executions of %s: %s", name, error.detail)
+    for deployment_id in deployments_changing(node.pk):
+        with guarded("arranging the names of", deployment_id):
+            arranged(deployment_id)
     if onboarded(node) is None:
         stand_by(node, wanted=False)
 

@@ -38,10 +38,9 @@ from deployments.allocation.services.lifecycle import (
     working_on,
 )
 from deployments.allocation.services.recovery import noted_as_running_before
-from deployments.allocation.services.uptime import allocations_up, settling
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -52,10 +51,10 @@ from deployments.tracing import following
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
 from node.logger.rules.context import about, bind
-from node.selectors import local_ids
 from node.wake import NETWORK, wake
 from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
+from workers.allocation import names
 from workers.allocation.attempts import upcoming, upcoming_ended
 from workers.allocation.kept import measure_if_kept, remove_unless_kept
 from workers.allocation.preparation import prepare
@@ -66,7 +65,6 @@ from workers.executors.base import (
     ExecutorError,
     State,
 )
-from workers.executors.registry import executors
 from workers.files.fetching import with_files
 from workers.files.mounted import merge_back
 from workers.files.results import KEEP_RESULTS, keep_results
@@ -147,6 +145,7 @@ def _start_claimed(allocation: Allocation) -> None:
     if started:
         if allocation.attempt == 1:
             note_unused(allocation)
+        names.follow(allocation)
         ALARM.rows()  # wakes the health checks, which would otherwise see the new row only at their next look
         advance(allocation.deployment_id)
     # A short task may have ended, or a stop may have been requested, before the row said running.
@@ -164,6 +163,8 @@ def _start(allocation: Allocation) -> Execution:
     request = replace(request_of(allocation), unnamed=unnamed)
     request = with_secrets(with_files(request, allocation), allocation)
     SIZES.begin(allocation, (mount for mount in request.mounts if not mount.new))
+    if allocation.workload.fronted:
+        names.arrange(allocation.deployment_id)  # the start fails if the front does not get its ports
     execution = with_room(allocation.node, partial(executor_of(allocation).start, request))
     # The files that the image has put into a new volume are not charged to the allocation.
     SIZES.begin(allocation, (mount for mount in (*request.mounts, *unnamed.new) if mount.new))
@@ -262,8 +263,13 @@ def _usual_grace_s(allocation_id: str) -> float:
 def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
     try:
         executor = executor_of(allocation)
-        grace_s = stop_grace_s(allocation, timezone.now(), grace_s)
+        usual_s, grace_s = grace_s, stop_grace_s(allocation, timezone.now(), grace_s)
+        # After the end of its lease there is no time for that.
+        if handed := grace_s == usual_s and names.hand_over(allocation):
+            allocation.renew(NUMBERS.step_lease_s + grace_s, progress="")
         execution = executor.stop(allocation.execution_id, grace_s)
+        if handed:
+            names.follow(allocation)  # at once: nothing answers at its address until then
     except ExecutorError as error:
         # An allocation that never ran does not wait for its engine: the sweep removes leftovers once it answers.
         never_ran = allocation.status == Allocation.Status.PENDING and error.cause == Cause.ENGINE_UNREACHABLE
@@ -276,29 +282,6 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
     if execution.exit_code == KILLED:
         detail = f"killed, because it did not end within {grace_s:g} s"
     _finish(allocation, Ending(Cause.STOPPED, detail, execution.exit_code))
-
-
-def settle(deployment_id: str) -> None:
-    """Note which of the deployment's allocations on this node are up: they still run after their settling time."""
-    (node_id, _), now = local_ids(), timezone.now()
-    due = settling(node_id, now).filter(deployment=deployment_id).values_list("executor", "execution_id")
-    if not due:
-        return  # the sweep and the timer both lead here
-    for executor, execution_id in due:
-        if not _runs(executor, execution_id):
-            collect(execution_id)
-    # A deployment that runs without trouble has no further step.
-    well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="")
-    if allocations_up(deployment_id, node_id, now) and not well.exists():
-        advance(deployment_id)
-
-
-def _runs(executor: str, execution_id: str) -> bool:
-    """Return whether the executor says that the execution runs. This needs no row."""
-    found = executors(local_ids()[1]).get(executor)
-    with suppress(ExecutorError):
-        return found is not None and found.inspect(execution_id).state is State.RUNNING
-    return False
 
 
 def collect(execution_id: str) -> None:
@@ -359,6 +342,8 @@ def _finish(allocation: Allocation, ending: Ending, end: End = allocation_ended)
     try:
         if not end(allocation, ending):
             return  # the worker that has the claim now may still read from the execution
+        if allocation.workload.fronted or allocation.deployment.desired == states.Desired.RUN:
+            names.follow(allocation)
         if on_worker_node() and allocation.workload.results:
             wake(KEEP_RESULTS, allocation.pk, queue=NETWORK)
         remove_unless_kept(allocation, executor_of(allocation))

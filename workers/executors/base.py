@@ -15,6 +15,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Protocol
 
+from deployments.allocation.rules.names import Layout, Naming
 from deployments.image.rules import Ran
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -153,6 +154,8 @@ class ExecutionRequest:
     # The id under which the engine finds that image, if the name does not lead to it.
     image_id: str = ""
     dns_name: str = ""
+    # Without it, the execution has all its names at once, and any address.
+    naming: Naming | None = None
     hosts: Mapping[str, str] = field(default_factory=dict)
     scripts: tuple[tuple[str, bytes], ...] = ()
     work_dir: Path
@@ -261,6 +264,18 @@ class Executor(Protocol):
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Ask the execution to end, and kill it after `grace_s`. Harmless when it has ended or is gone."""
+
+    def gap(self, request: ExecutionRequest) -> str:
+        """Return why this machine cannot run the execution beside the one that it replaces, or ""."""
+
+    def arrange(self, deployment_id: str, layout: Layout) -> None:
+        """Make the deployment's names and fronts what the layout says. Harmless when they are."""
+
+    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+        """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""
+
+    def listening(self, execution_id: str) -> frozenset[str] | None:
+        """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""
 
     def remove(self, execution_id: str) -> None:
         """Remove the execution and whatever only it uses. Harmless when it is gone."""

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence
 
+from deployments.allocation.rules.names import Layout
 from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
 from workers.executors import commands
-from workers.executors.base import Cause, Executor, ExecutorError, ExternalContainer, Unnamed
+from workers.executors.base import (
+    Cause,
+    ExecutionRequest,
+    Executor,
+    ExecutorError,
+    ExternalContainer,
+    Unnamed,
+)
 
 
 class Defaults(Executor):
@@ -16,6 +24,20 @@ class Defaults(Executor):
 
     def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
         """Do nothing, because the executions have no volumes but those of the node."""
+
+    def gap(self, request: ExecutionRequest) -> str:
+        """Return nothing, because the executions share nothing."""
+        return ""
+
+    def arrange(self, deployment_id: str, layout: Layout) -> None:
+        """Do nothing, because the executions have no network."""
+
+    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+        """Do nothing, because the executions have no connections."""
+
+    def listening(self, execution_id: str) -> frozenset[str] | None:
+        """Return None, because the executions have no ports."""
+        return None
 
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""

@@ -6,9 +6,11 @@ from contextlib import suppress
 
 from celery import shared_task
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.selectors import holder_of
 from deployments.allocation.services.kept import kept_of
 from deployments.allocation.services.lifecycle import with_all
+from deployments.allocation.services.uptime import SETTLE
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.logger.rules.context import about
@@ -18,7 +20,7 @@ from node.models import Image, Node
 from node.selectors import local_ids, local_node
 from node.volume.services import charges_on
 from node.wake import node_queue, wake
-from workers.allocation import reconciliation
+from workers.allocation import names, readiness, reconciliation
 from workers.allocation import services as run
 from workers.allocation.disks import enforce_disk, relieve_disk
 from workers.allocation.terminals import clear_up
@@ -79,7 +81,16 @@ def take_over() -> None:
 @about("deployment")
 def settle(deployment_id: str) -> None:
     """Note which allocations of a deployment are up."""
-    run.settle(deployment_id)
+    if readiness.settle(deployment_id):
+        wake(SETTLE, deployment_id, queue=node_queue(local_ids()[0]), after_s=NUMBERS.allocation_port_look_s)
+
+
+@shared_task
+@NETWORKS()
+@about("deployment")
+def arrange(deployment_id: str) -> None:
+    """Make the names and fronts of a deployment lead where its rows say."""
+    names.arranged(deployment_id)
 
 
 @shared_task

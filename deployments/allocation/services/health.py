@@ -12,12 +12,15 @@ from django.db import transaction
 from django.utils import timezone
 
 from deployments.allocation.rules import health
+from deployments.allocation.services.names import arrange_soon
 from deployments.allocation.services.recovery import group_goes_on
+from deployments.allocation.services.uptime import SETTLE
 from deployments.ensemble.model import KEEP, HealthcheckSpec
 from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import announce, record
+from node.wake import node_queue, wake
 
 FIELDS = (
     "pk",
@@ -116,8 +119,15 @@ def health_note(row: Checked, *, state: str, failures: int, detail: str) -> bool
             return False
         attempt.update(health=state, **fields)
         if state == HealthState.HEALTHY:
-            attempt.filter(up_at=None).update(up_at=timezone.now(), early_ends=0)
+            # An instance of an update is up only when its node has given it its names.
+            attempt.filter(up_at=None, open_before__isnull=True, current=True).update(
+                up_at=timezone.now(), early_ends=0
+            )
         allocation = Allocation.objects.defer("spec").get(pk=row.allocation_id)
+        if state == HealthState.HEALTHY and allocation.up_at is None:
+            wake(SETTLE, row.deployment_id, queue=node_queue(allocation.node_id))
+        elif state != before:
+            arrange_soon(row.deployment_id, allocation.node_id)
         if state != before:
             _tell(deployment, allocation, before, state, failures, detail)
         if state == HealthState.HEALTHY and before == HealthState.STARTING:

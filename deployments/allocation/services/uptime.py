@@ -1,13 +1,14 @@
 """Decides when an allocation counts as up, and finds what is wrong with a started deployment.
 
 With a health check, an allocation is up when it is healthy for the first time; without one, when it has run for a few
-moments. A deployment does not wait for that: it is Running as soon as all its allocations have started. If an
-allocation ends before it was up, or soon after, the deployment is no longer Running. The allocation must then run for
-longer until its deployment is Running again.
+moments, and in an update has opened its ports. A launch does not wait for that: a deployment is Running as soon as all
+its allocations have started. If one ends before it was up, or soon after, the deployment is no longer Running. The
+allocation must then run for longer until its deployment is Running again.
 """
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from datetime import datetime, timedelta
 from uuid import UUID
 
@@ -37,13 +38,11 @@ def settle_soon(deployment_id: str, node_id: UUID, early_ends: int = 0) -> None:
 
 
 def settling(node_id: UUID, now: datetime) -> QuerySet[Allocation]:
-    """Return the allocations on the node that have run for long enough to be up but are not marked so."""
+    """Return the allocations on the node that have run for long enough, or are healthy, but are not marked as up."""
     first = Q(early_ends=0, started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_s))
     again = Q(started_at__lte=now - timedelta(seconds=NUMBERS.allocation_up_again_s))
-    running = Allocation.objects.filter(
-        node=node_id, status=Status.RUNNING, health=HealthState.NONE, up_at=None
-    )
-    return running.filter(first | again)
+    running = Allocation.objects.filter(node=node_id, status=Status.RUNNING, up_at=None)
+    return running.filter(Q(first | again, health=HealthState.NONE) | Q(health=HealthState.HEALTHY))
 
 
 def deployments_settling(now: datetime, node_id: UUID) -> QuerySet[Allocation, str]:
@@ -51,18 +50,26 @@ def deployments_settling(now: datetime, node_id: UUID) -> QuerySet[Allocation, s
     return settling(node_id, now).order_by().values_list("deployment_id", flat=True).distinct()
 
 
-def allocations_up(deployment_id: str, node_id: UUID, now: datetime) -> bool:
-    """Mark the allocations that have run for long enough as up. Return False if there are none."""
+def allocations_up(deployment_id: str, node_id: UUID, now: datetime, executions: Collection[str]) -> bool:
+    """Mark the allocations with these executions as up, if they still settle. Return False if there are none."""
     with transaction.atomic():
         locked = Deployment.objects.select_for_update(no_key=True).defer(*DOCUMENTS)
         deployment = locked.filter(pk=deployment_id).first()
         if deployment is None:
             return False
-        rows = settling(node_id, now).filter(deployment=deployment)
-        if not rows.update(up_at=now, early_ends=0):
+        rows = settling(node_id, now).filter(deployment=deployment, execution_id__in=executions)
+        if not rows.update(up_at=now, early_ends=0, open_before=None, progress=""):
             return False
         announce(deployment, [node_id])
     return True
+
+
+def port_awaited(row: Allocation, port: str) -> None:
+    """Tell people which port a running instance has yet to open."""
+    text = f"waits until it opens {port}"
+    attempt = Allocation.objects.filter(pk=row.pk, attempt=row.attempt, status=Status.RUNNING, up_at=None)
+    if row.progress != text and attempt.update(progress=text):
+        announce(row.deployment, [row.node_id])
 
 
 def ended_early(row: Allocation, cause: str, now: datetime) -> bool:

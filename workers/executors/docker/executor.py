@@ -16,6 +16,7 @@ from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules.names import Layout
 from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -49,6 +50,7 @@ from workers.executors.docker.images.platforms import platforms
 from workers.executors.docker.images.stock import Stock
 from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
+from workers.executors.docker.names.keeper import Keeper
 from workers.executors.docker.network import Networks
 from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
@@ -91,6 +93,7 @@ class DockerExecutor(Defaults):
         self._private = Private(home / "work" / "images")
         self.stock = Stock(self._engine, node_did, self._private)
         self._networks = Networks(self._engine, node_did, home)
+        self._names = Keeper(self._engine, self._networks, node_did, home, bind_address=bind_address)
         self._built = home / "work" / "built"
         self._images = Images(
             self._engine,
@@ -159,6 +162,7 @@ class DockerExecutor(Defaults):
             record=lambda container: self._record(request, container),
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
+            seat=partial(self._names.seat, request),
         )
         launch.run()
 
@@ -219,6 +223,24 @@ class DockerExecutor(Defaults):
             )
         return self.inspect(execution_id)
 
+    def gap(self, request: ExecutionRequest) -> str:
+        """Return why this machine cannot pass the names of a running container to this one, or ""."""
+        return self._names.gap(request)
+
+    def arrange(self, deployment_id: str, layout: Layout) -> None:
+        """Make the fronts and the names in the deployment's network what the layout says."""
+        self._names.arrange(deployment_id, layout)
+
+    def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
+        """Pass new connections on to the container that has the same names, and wait for the open ones."""
+        if (document := self._document(execution_id)) and document["State"].get("Running"):
+            self._names.drain(document, within_s, alive)
+
+    def listening(self, execution_id: str) -> frozenset[str] | None:
+        """Return the container's open ports; None if they are not known."""
+        document = self._document(execution_id)
+        return self._names.listening(document) if document and document["State"].get("Running") else None
+
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Send SIGKILL and store the cause. Harmless when the container does not run."""
         if self.inspect(execution_id).state is not State.RUNNING:
@@ -275,7 +297,8 @@ class DockerExecutor(Defaults):
         """Remove the deployment's network, and its containers but the `kept`. ExecutorError while some run."""
         self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
-        self._networks.remove(deployment_id)
+        with self._names.clearing(deployment_id):
+            self._networks.remove(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
         """Return the ids of the deployments that still have a network or a preparation here."""

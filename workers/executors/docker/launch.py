@@ -24,6 +24,7 @@ from workers.executors.docker.gpu import gpu_options
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without
+from workers.executors.docker.rules.seat import Seat
 from workers.executors.docker.starting import updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.probes.ports import in_use
@@ -68,6 +69,7 @@ class Launch:
         check: Mapping[str, Any] | None,
         record: Callable[[str], None],
         driver: nvidia.Driver,
+        seat: Callable[[str], Seat],
     ) -> None:
         self._engine = engine
         self._networks = networks
@@ -82,6 +84,7 @@ class Launch:
         self._check = check
         self._record = record
         self._driver = driver
+        self._seat = seat
         self._name = provision.container_name(request.node_did, request.execution_id)
         self._asked: dict[str, Any] = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
@@ -123,7 +126,7 @@ class Launch:
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
             self._record(container)
-            self._start(container, resumed=resumed)
+            self._start(container)
             self._limit(container)
         except ExecutorError as error:
             if not resumed or isinstance(error, LeftOverError):
@@ -134,7 +137,7 @@ class Launch:
         """Give an older container its present limits and network. A deployment that had ended has a new network."""
         found = self._inspect(container)
         updates.renew(self._engine, found, self._asked["HostConfig"])
-        if self._own_network and self._own_network not in _networks_of(found):
+        if self._own_network and not _has(found, self._own_network, self._end(self._own_network)):
             with self._engine.errors("connecting the container"):
                 self._reconnect(container, self._networks.ensure(self._network_of))
 
@@ -271,6 +274,7 @@ class Launch:
             # Podman has no driver `local`, and its driver for `json-file` keeps bytes as well.
             log_driver="json-file" if self._engine.is_podman else "local",
             ram_total_bytes=psutil.virtual_memory().total,
+            seat=self._seat(network) if self._own_network else None,
         )
         entrypoint = None
         if request.scripts:
@@ -313,7 +317,7 @@ class Launch:
         if self._nano_cpus:
             updates.update(self._engine, container, {"NanoCpus": self._nano_cpus})
 
-    def _start(self, container: str, *, resumed: bool) -> None:
+    def _start(self, container: str) -> None:
         with self._engine.errors("starting the container"):
             client = self._engine.client()
             try:
@@ -322,9 +326,8 @@ class Launch:
                 text = words(error)
                 if no_network(error):
                     self._networks.forget(self._network_of)
-                    network = self._networks.ensure(self._network_of)
-                    if resumed:
-                        self._reconnect(container, network)
+                    self._document()  # makes the network again, and finds an address in it
+                    self._reconnect(container, self._own_network)
                     client.start(container)
                     return
                 if any(mark in text for mark in PORT_TAKEN):
@@ -338,11 +341,16 @@ class Launch:
 
     def _reconnect(self, container: str, network: str) -> None:
         """Put a container into the network that has replaced its own: it remembers the id of the old one."""
-        client, end = self._engine.client(), self._asked["NetworkingConfig"]["EndpointsConfig"][network]
+        client, end = self._engine.client(), self._end(network)
         for old in _networks_of(self._inspect(container)):
             client.disconnect_container_from_network(container, old, force=True)
         links = [link.partition(":")[::2] for link in end.get("Links", ())]
-        client.connect_container_to_network(container, network, aliases=end["Aliases"], links=links)
+        client.connect_container_to_network(
+            container, network, ipv4_address=_address(end), aliases=end["Aliases"], links=links
+        )
+
+    def _end(self, network: str) -> Mapping[str, Any]:
+        return dict(self._asked["NetworkingConfig"]["EndpointsConfig"][network])
 
     def _existing(self) -> str | None:
         """Return the id of the container with this name if it was never started, else None.
@@ -368,6 +376,18 @@ class Launch:
 
 def _networks_of(container: Mapping[str, Any]) -> list[str]:
     return list(container["NetworkSettings"].get("Networks") or ())
+
+
+def _address(end: Mapping[str, Any]) -> str | None:
+    return (end.get("IPAMConfig") or {}).get("IPv4Address")
+
+
+def _has(container: Mapping[str, Any], network: str, end: Mapping[str, Any]) -> bool:
+    """Say whether an inspected container is in a network, with the address and the names of `end`."""
+    had = (container["NetworkSettings"].get("Networks") or {}).get(network)
+    return (
+        had is not None and _address(had) == _address(end) and {*end["Aliases"]} <= {*(had["Aliases"] or ())}
+    )
 
 
 def no_network(error: APIError) -> bool:

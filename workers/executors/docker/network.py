@@ -13,11 +13,12 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
 from pathlib import Path
+from typing import Any
 
 import psutil
 from docker.errors import APIError, NotFound
@@ -114,6 +115,11 @@ class AssignmentsFile:
             except OSError as error:
                 detail = f"the node could not store whose its networks are: {error}"
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+
+
+def _subnets(network: Mapping[str, Any]) -> list[IPv4Network]:
+    pools = (network.get("IPAM") or {}).get("Config") or ()
+    return [IPv4Network(one["Subnet"], strict=False) for one in pools if "." in str(one.get("Subnet", ""))]
 
 
 def _new_label() -> str:
@@ -313,11 +319,16 @@ class Networks:
         """Create a network unless it exists. The caller has the turn."""
         name = self._named(label)
         labels = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": label}
-        addresses: IPAMConfig | None = None
+        client, subnet, exhausted = self._engine.client(), None, False
         refused: list[IPv4Network] = []
         for _ in range(TRIES):
             try:
-                self._engine.client().create_network(
+                if not exhausted:
+                    subnet = self._engines_choice()
+                # The engine lets the node choose addresses only in a subnet that the node has named.
+                pools = subnet and [IPAMPool(subnet=str(subnet), iprange=str(next(subnet.subnets())))]
+                addresses = IPAMConfig(pool_configs=pools) if pools else None
+                client.create_network(
                     name, driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
                 )
                 return
@@ -325,25 +336,40 @@ class Networks:
                 text = words(error)
                 if error.status_code == 409 and "already exists" in text:
                     return
-                if "address pool" not in text and "Pool overlaps" not in text:
+                if "address pool" not in text and "overlap" not in text and "already used" not in text:
                     raise
+                if not exhausted and "address pool" not in text:
+                    continue  # another program has taken the subnet in between
             # The engine's default pool has room for about thirty networks. Further ones get a smaller subnet here.
             if (subnet := self._free_subnet(refused, name)) is None:
                 break
             refused.append(subnet)
-            addresses = IPAMConfig(pool_configs=[IPAMPool(subnet=str(subnet))])
+            exhausted = True
         detail = (
             f"address_pool_exhausted: no free addresses for another network; shut deployments down, add "
             f"default-address-pools to the engine's configuration, or set {POOL_VARIABLE} to a larger range"
         )
         raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
+    def _engines_choice(self) -> IPv4Network | None:
+        """Return the subnet that the engine would give a new network. Only creating one tells."""
+        client = self._engine.client()
+        # An internal network needs few rules in the firewall. If the worker is killed, the sweep removes it.
+        trial = _new_label()
+        marks = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": trial}
+        made = client.create_network(
+            self._named(trial), driver="bridge", labels=marks, internal=True, ipam=None
+        )
+        with suppress(NotFound):
+            found = _subnets(client.inspect_network(made["Id"]))
+            client.remove_network(made["Id"])
+            return next(iter(found), None)
+        return self._engines_choice()
+
     def _free_subnet(self, refused: Iterable[IPv4Network], name: str) -> IPv4Network | None:
         taken = list(refused)
         for network in self._engine.client().networks():
-            for config in (network.get("IPAM") or {}).get("Config") or ():
-                if "." in str(config.get("Subnet", "")):
-                    taken.append(IPv4Network(config["Subnet"], strict=False))
+            taken += _subnets(network)
         for addresses in psutil.net_if_addrs().values():
             for entry in addresses:
                 if entry.family.name == "AF_INET" and entry.netmask:

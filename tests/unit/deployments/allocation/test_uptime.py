@@ -50,7 +50,7 @@ def pass_by(deployment: Deployment, seconds: float) -> bool:
     """Let what runs have run for longer, and its worker look."""
     row = deployment.allocations.get(name="web")
     Allocation.objects.filter(pk=row.pk).update(started_at=timezone.now() - timedelta(seconds=seconds))
-    found = allocations_up(deployment.pk, row.node_id, timezone.now())
+    found = allocations_up(deployment.pk, row.node_id, timezone.now(), [row.execution_id])
     deployment_advance(deployment.pk)
     return found
 

@@ -10,6 +10,7 @@ from typing import Any
 from django.utils import timezone
 
 from workers.executors.base import Cause, Execution, ExecutionRequest, ExecutorError, State
+from workers.executors.defaults import Defaults
 
 ALIVE = frozenset({State.STARTING, State.RUNNING})
 
@@ -39,7 +40,7 @@ class Machine:
         )
 
 
-class FakeEngine:
+class FakeEngine(Defaults):
     """The executor. `happened` is told what has changed, `meanwhile` is done while a call is under way."""
 
     name = "docker"

@@ -20,6 +20,7 @@ from capabilities.rules.refusal import Refusal
 from deployments import removal
 from deployments.allocation.services.health import checked_on, health_note
 from deployments.allocation.services.lifecycle import drop_leases
+from deployments.allocation.services.names import ARRANGE
 from deployments.allocation.services.recovery import START, STOP
 from deployments.allocation.services.uptime import SETTLE
 from deployments.engine import wishes
@@ -38,7 +39,7 @@ from node.workers.claims import resign
 from tests.unit.deployments import world
 from tests.unit.workers.crash.engine import FakeEngine, Machine
 from tests.unit.workers.crash.points import Clock, Happened, Memory
-from workers.allocation import reconciliation
+from workers.allocation import names, readiness, reconciliation
 from workers.allocation import services as run
 from workers.executors.base import Cause, ExecutorError, State
 
@@ -164,7 +165,9 @@ class Site:
         elif task == ENDED:
             run.collect(*args)
         elif task == SETTLE:
-            run.settle(*args)
+            readiness.settle(*args)
+        elif task == ARRANGE:
+            names.arranged(*args)
         elif task == ADVANCE:
             deployment_advance(*args)
         elif task == RESOURCES_FREED:

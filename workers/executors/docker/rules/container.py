@@ -25,6 +25,7 @@ from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF
 from workers.executors.docker.rules.rights import rights, texts
+from workers.executors.docker.rules.seat import Seat, bindings, hostname, names_in
 
 COPIED_BYTES = 1 << 20
 FOLDER = ".dms"
@@ -113,7 +114,6 @@ def wrapped(command: Sequence[str]) -> list[str]:
     return ["/bin/sh", WRAPPER, *command]
 
 
-HOSTNAME_MAX = 63
 # Ends the name of a container in which the image of an allocation is built.
 BUILDS = "-build"
 # Before the id of the container whose network another one shares.
@@ -157,6 +157,7 @@ class Surroundings:
     host_config: Mapping[str, Any]
     log_driver: str = "local"
     ram_total_bytes: int = 0
+    seat: Seat | None = None  # by default all its names, at any address
 
 
 def container_name(node_did: str, execution_id: str) -> str:
@@ -216,15 +217,16 @@ def container(
     image = request.image_id or str(params.get("image") or "")
     if not image:
         raise ExecutorError(Cause.START_FAILED, "execution.image is missing; give an image like alpine:3")
+    seat = surroundings.seat or Seat(names_in(request))
     document: dict[str, Any] = {
         "Image": image,
-        "Hostname": str(params.get("hostname") or request.dns_name.split(".")[0])[:HOSTNAME_MAX],
+        "Hostname": hostname(request, seat),
         "Env": texts(params, "environment"),
-        "Labels": labels(request) | ({HEALTHCHECK: json.dumps(check)} if check else {}),
+        "Labels": labels(request) | seat.labels | ({HEALTHCHECK: json.dumps(check)} if check else {}),
         "Healthcheck": OFF,
         "ExposedPorts": {f"{port.private}/{port.protocol}": {} for port in request.ports}
         | {f"{port}/tcp": {} for port in params.get("expose") or ()},
-        "HostConfig": _host_config(request, surroundings),
+        "HostConfig": _host_config(request, surroundings, publishes=seat.publishes),
     }
     if entrypoint is not None:
         document |= {"Entrypoint": list(entrypoint), "Cmd": []}
@@ -245,11 +247,7 @@ def container(
         document["OpenStdin"] = True
         document["StdinOnce"] = bool(params.get("stdin_once"))
     if not host_network(request):
-        given = [request.dns_name, *map(str, params.get("network_aliases") or ())]
-        plain = dict.fromkeys(name.removesuffix(".internal") for name in given if name)
-        # A lookup may add the search domain.
-        names = [alias for name in plain for alias in (name, f"{name}.internal")]
-        endpoint: dict[str, Any] = {"Aliases": names}
+        endpoint = seat.endpoint
         if links := texts(params, "links"):
             endpoint["Links"] = [link for text in links for link in (text, f"{text}.internal")]
         if params.get("mac_address"):
@@ -267,7 +265,7 @@ def container(
 
 def notes(request: ExecutionRequest, surroundings: Surroundings) -> list[str]:
     """Return a sentence for each option that the container gets otherwise than it asked."""
-    found = []
+    found = list(surroundings.seat.notes if surroundings.seat else ())
     if request.of_other_site and request.params.get("labels"):
         found.append("its labels are not set: programs on this machine take orders only from its own people")
     asked = request.params.get("pids_limit", 0)
@@ -299,12 +297,8 @@ def oom_score(reserved: int, most: int, total: int) -> int:
     return 0 if most <= reserved or not total else min(999, max(1, 1000 - 1000 * reserved // total))
 
 
-def _host_config(request: ExecutionRequest, surroundings: Surroundings) -> dict[str, Any]:
+def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publishes: bool) -> dict[str, Any]:
     params = request.params
-    bindings: dict[str, list[dict[str, str]]] = {}
-    for port in request.ports:
-        entry = {"HostIp": port.address or surroundings.bind_address, "HostPort": str(port.public)}
-        bindings.setdefault(f"{port.private}/{port.protocol}", []).append(entry)
     reserved = max(request.ram_bytes, RAM_MIN_BYTES)
     ram_bytes = max(request.ram_limit_bytes, reserved)
     config: dict[str, Any] = {
@@ -326,7 +320,7 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings) -> dict[
         },
         "Init": params.get("init", True),
         "NetworkMode": "host" if host_network(request) else surroundings.network,
-        "PortBindings": bindings,
+        "PortBindings": bindings(request.ports if publishes else (), surroundings.bind_address),
         "ExtraHosts": [f"{name}:{address}" for name, address in request.hosts.items()]
         + [str(entry) for entry in params.get("extra_hosts") or ()],
         "Mounts": [

@@ -1,0 +1,54 @@
+"""Which ports a new instance without a health check has to open before it counts as up.
+
+A port is written as Docker does: `80/tcp`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from deployments.rules.ports import PortBinding
+
+ANY: Final = "a port"
+# The states of sockets that wait for others: a listening one of TCP, and one of UDP that is not connected.
+WAITING: Final = {"0A": "tcp", "07": "udp"}
+ONLY_HERE_V6: Final = "00000000000000000000000001000000"
+
+
+def open_ports(table: str) -> frozenset[str]:
+    """Return the ports that others can reach, from the kernel's tables of sockets (`/proc/net/tcp` and so on)."""
+    found = set()
+    for words in (line.split() for line in table.splitlines()):
+        if len(words) > 3 and words[3] in WAITING:
+            address, _, port = words[1].partition(":")
+            # The words of an address are in the processor's order, so that of the loopback ends with 127.
+            if not address.endswith("7F") and address != ONLY_HERE_V6:
+                found.add(f"{int(port, 16)}/{WAITING[words[3]]}")
+    return frozenset(found)
+
+
+def inner(bindings: Iterable[PortBinding]) -> set[str]:
+    """Return the ports to which public ones lead."""
+    return {f"{port.private}/{port.protocol}" for port in bindings}
+
+
+def awaited(
+    now_open: Collection[str],
+    *,
+    public: Collection[str],
+    exposed: Collection[str],
+    open_before: Collection[str],
+    public_before: Collection[str],
+) -> str:
+    """Return what an instance has yet to open: `port 80/tcp`, `ANY`, or "" for nothing.
+
+    Images and compose files name ports that nothing opens, so a port that its predecessor left closed does not count.
+    If the predecessor had only ports that nothing names, the successor may have others.
+    """
+    wanted = {port for port in public if port not in public_before}
+    wanted |= {port for port in (*public, *exposed) if port in open_before}
+    if closed := sorted(port for port in wanted if port not in now_open):
+        return f"port {closed[0]}"
+    served, serves = (any(port.endswith("/tcp") for port in ports) for ports in (open_before, now_open))
+    return ANY if served and not serves and not wanted else ""

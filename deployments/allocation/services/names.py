@@ -1,0 +1,78 @@
+"""Reads from the rows where the names of a deployment should lead on one node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from uuid import UUID
+
+from django.db.models import Q
+
+from deployments.allocation.rules.health import UNREADY
+from deployments.allocation.rules.names import Layout, Member, layout_of, naming_of
+from deployments.models import STOPPING, Allocation
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from node.wake import node_queue, wake
+
+ARRANGE = "workers.tasks.execute.arrange"
+WITH_NAMES = ("docker", "vm")
+Status = Allocation.Status
+# Only the deployments of such instances have fronts, or names that have changed hands.
+CHANGING = Q(executor__in=WITH_NAMES) & (
+    Q(prepared_at__isnull=False)
+    | Q(replaces__isnull=False)
+    | Q(spec__has_key="copy_of")
+    | Q(spec__has_key="update")
+)
+
+
+def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) -> Layout:
+    """Return the layout of a deployment on a node. The instances `ready` are about to count as up."""
+    rows = Allocation.objects.filter(deployment=deployment_id, node=node_id, executor__in=WITH_NAMES)
+    members = []
+    for row in rows.exclude(status__in=ALLOCATION_TERMINAL).exclude(execution_id="").order_by("round", "pk"):
+        spec = row.workload
+        if naming := naming_of(spec, row.dns_name):
+            up = row.up_at is not None or row.pk in ready
+            members.append(
+                Member(
+                    id=row.pk,
+                    service=spec.service,
+                    naming=naming,
+                    ports=row.bindings,
+                    current=row.current,
+                    leaving=row.stopping,
+                    running=row.status == Status.RUNNING,
+                    ready=up and row.health not in UNREADY,
+                )
+            )
+    return layout_of(members)
+
+
+def changing(deployment_id: str, node_id: UUID) -> str | None:
+    """Return the executor that has the names of a deployment on a node; None if there is nothing to arrange."""
+    rows = Allocation.objects.filter(CHANGING, deployment=deployment_id, node=node_id)
+    return rows.order_by("executor").values_list("executor", flat=True).first()
+
+
+def deployments_changing(node_id: UUID) -> list[str]:
+    """Return the deployments that run on a node, and may have something to arrange there."""
+    rows = Allocation.objects.filter(node=node_id)
+    unfinished = rows.exclude(status__in=ALLOCATION_TERMINAL).values("deployment")
+    found = rows.filter(CHANGING, deployment__in=unfinished).order_by()
+    return list(found.values_list("deployment", flat=True).distinct())
+
+
+def arrange_soon(deployment_id: str, node_id: UUID) -> None:
+    """Wake the node's worker, because one of the instances has become current, healthy or unhealthy."""
+    if changing(deployment_id, node_id):
+        wake(ARRANGE, deployment_id, queue=node_queue(node_id))
+
+
+def hands_over(allocation: Allocation) -> bool:
+    """Say whether another instance goes on with the work of one that is to stop: its successor, or a copy."""
+    if allocation.status != Status.RUNNING or allocation.deployment.desired != Desired.RUN:
+        return False
+    service = allocation.workload.service
+    kin = Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)
+    others = Allocation.objects.filter(kin, ~STOPPING, deployment=allocation.deployment_id)
+    return others.filter(status=Status.RUNNING).exists()

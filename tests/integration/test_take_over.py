@@ -1,0 +1,344 @@
+"""One instance takes over from another on the real engine: names, addresses, fronts, open connections and readiness."""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from django.utils import timezone
+from docker import DockerClient
+from docker.models.containers import Container
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.change.services import change_apply, change_of
+from deployments.engine.advance import deployment_advance
+from deployments.ensemble.members.container import UNNAMED
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.services.stop import stop_ask
+from tests.integration.turns import Site, container, row, site
+from tests.support import versions
+from tests.unit.deployments import world
+from workers.allocation import names, reconciliation
+from workers.executors.docker.names import tool
+from workers.executors.docker.network import Networks, network_name
+from workers.executors.registry import container_name
+
+pytestmark = [pytest.mark.django_db(transaction=True), pytest.mark.usefixtures("image")]
+__all__ = ["site"]
+
+Tree = dict[str, Any]
+SMALL = {"cpu": {"cores": 0.5}, "ram": {"size": "64MiB"}, "disk": {"size": "16MiB"}}
+CHECK = {"type": "http", "endpoint": "/health", "port": 8080, "interval": "500ms", "start_period": "60s"}
+PORTS = [
+    {"public": 0, "private": 8080, "allocation": "web", "address": "127.0.0.1"},
+    {"public": 0, "private": 5353, "allocation": "web", "address": "127.0.0.1", "protocol": "udp"},
+]
+RESOLVE = "import socket, sys; print(*socket.gethostbyname_ex(sys.argv[1])[2])"
+
+
+@pytest.fixture(scope="module")
+def image(docker_client: DockerClient) -> str:
+    return versions.image(docker_client)
+
+
+def running(*command: str, execution: Tree | None = None, **more: Any) -> Tree:
+    tree = container(*command, resources=SMALL, **more)
+    tree["execution"] |= {"image": versions.IMAGE} | (execution or {})
+    return tree
+
+
+def web(version: str, after_s: float = 0, **more: Any) -> Tree:
+    return running("service", version, str(after_s), **more)
+
+
+def proxy() -> Tree:
+    return running(*versions.PROXY, depends_on=["web"])
+
+
+def nodes(allocations: Tree, ports: list[Tree]) -> Tree:
+    return {"here": {"allocations": list(allocations), "ports": ports}}
+
+
+class Shop:
+    """A deployment that runs, and its versions."""
+
+    def __init__(self, site: Site, engine: DockerClient) -> None:
+        self.site, self.engine = site, engine
+        self.ports: list[Tree] = []
+        self.deployment: Deployment
+
+    def deploy(self, **allocations: Tree) -> None:
+        self.deployment = self.site.deploy(allocations, nodes=nodes(allocations, self.ports))
+        self.settled()
+
+    def apply(self, **allocations: Tree) -> None:
+        ensemble, text = world.parse_or_refuse(
+            world.ensemble(allocations, nodes=nodes(allocations, self.ports))
+        )
+        self.deployment.refresh_from_db()
+        change_apply(
+            change_of(self.deployment, self.deployment.owner, ensemble, source=text), now=timezone.now()
+        )
+        deployment_advance(self.deployment.pk)
+
+    def settled(self) -> None:
+        def done() -> bool:
+            self.deployment.refresh_from_db()
+            rows = self.deployment.instances.exclude(status__in=states.ALLOCATION_TERMINAL)
+            assert self.deployment.status != states.FAILED, self.deployment.reason
+            return self.deployment.status == states.RUNNING and all(one.current and one.up_at for one in rows)
+
+        self.site.until(done, "everything to be up, and the former instances to end")
+
+    def successor(self) -> Allocation:
+        rows = self.deployment.instances.filter(current=False, desired="run", status="running")
+        self.site.until(rows.exists, "a successor to run")
+        return rows.get()
+
+    def row(self, name: str) -> Allocation:
+        return row(self.deployment, name)
+
+    def container(self, one: Allocation) -> Container:
+        return self.engine.containers.get(
+            container_name("docker", self.site.node.identity.did, one.execution_id)
+        )
+
+    def fronts(self) -> list[Container]:
+        marks = [f"dms.deployment={self.deployment.pk}", "dms.front"]
+        return list(self.engine.containers.list(all=True, filters={"label": marks}))
+
+    def resolved(self, name: str, by: str) -> set[str]:
+        _, said = self.container(self.row(by)).exec_run(["python3", "-c", RESOLVE, name])
+        return set(said.decode().split())
+
+    def public(self, name: str, protocol: str = "tcp") -> tuple[str, int]:
+        return "127.0.0.1", next(port.public for port in self.row(name).bindings if port.protocol == protocol)
+
+    def inner(self, name: str) -> tuple[str, int]:
+        return self.row(name).priv_addr, 8080
+
+
+@pytest.fixture
+def shop(site: Site, docker_client: DockerClient) -> Shop:
+    return Shop(site, docker_client)
+
+
+def ask(link: http.client.HTTPConnection, path: str = "/") -> str:
+    link.request("GET", path)
+    answer = link.getresponse()
+    body = answer.read().decode()
+    return body if answer.status == 200 else f"status{answer.status}"
+
+
+def get(place: tuple[str, int], path: str = "/") -> str:
+    with closing(http.client.HTTPConnection(*place, timeout=30)) as link:
+        try:
+            return ask(link, path)
+        except (OSError, http.client.HTTPException) as fault:
+            return type(fault).__name__
+
+
+def version_at(place: tuple[str, int]) -> str:
+    return get(place).split()[0]
+
+
+@contextmanager
+def visited(place: tuple[str, int]) -> Iterator[Counter[str]]:
+    """Count the versions that answer, and the faults, while two clients ask without a pause."""
+    seen: list[str] = []
+    counted: Counter[str] = Counter()
+    over = threading.Event()
+
+    def visit() -> None:
+        while not over.wait(0.02):
+            seen.append(version_at(place))
+
+    with ThreadPoolExecutor(2) as pool:
+        visits = [pool.submit(visit) for _ in range(2)]
+        try:
+            yield counted
+        finally:
+            over.set()
+    assert [one.result() for one in visits] == [None, None]
+    counted.update([*seen, version_at(place)])
+
+
+def test_nginx_loses_no_request_while_its_upstream_is_replaced_in_every_way(shop: Shop):
+    db, uses_db = web("db"), {"execution": {"environment": ["DB=db"]}}
+    shop.deploy(db=db, web=web("v1", **uses_db), proxy=proxy())
+    first, ids = shop.row("web"), [shop.container(shop.row(name)).id for name in ("db", "proxy")]
+    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
+    with visited(shop.inner("proxy")) as seen:
+        shop.apply(db=db, web=web("v2", 4, **uses_db), proxy=proxy())
+        second = shop.successor()
+        assert shop.resolved("web", by="db") == {first.priv_addr}
+        shop.settled()
+        assert shop.resolved("web", by="db") == {second.priv_addr} == {shop.row("web").priv_addr}
+        shop.apply(db=db, web=web("v3", **uses_db), proxy=proxy())
+        shop.successor()
+        shop.settled()
+    assert set(seen) == {"v1", "v2", "v3"}, seen
+
+    third = shop.row("web")
+    shop.apply(db=db, web=web("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy())
+    shop.settled()
+    assert shop.row("web").priv_addr == third.priv_addr
+    assert version_at(shop.inner("proxy")) == "v4"
+
+    # A newcomer gets none of the addresses that nginx may know.
+    shop.apply(db=db, web=web("v4", update={"order": "stop-first"}, **uses_db), proxy=proxy(), new=web("new"))
+    shop.settled()
+    assert shop.row("new").priv_addr not in {one.priv_addr for one in (first, second, third)}
+    assert version_at(shop.inner("proxy")) == "v4"
+    assert [shop.container(shop.row(name)).id for name in ("db", "proxy")] == ids
+
+
+def test_a_slow_request_is_answered_before_the_signal_and_an_idle_connection_delays_nothing(
+    shop: Shop, monkeypatch
+):
+    monkeypatch.setattr(names, "NUMBERS", replace(NUMBERS, allocation_drain_s=50))
+    shop.deploy(web=web("v1", healthcheck=CHECK))
+    old, place = shop.row("web"), shop.inner("web")
+    with closing(http.client.HTTPConnection(*place)) as idle, ThreadPoolExecutor(1) as pool:
+        assert ask(idle).startswith("v1")
+        shop.apply(web=web("v2", healthcheck=CHECK))
+        new = shop.successor()
+        while shop.row("web") != new:  # without the turn that would stop the old one
+            shop.site.runner.turn()
+            reconciliation.take_up(shop.site.node, stop=lambda _: None)
+        slow, begun = pool.submit(get, place, "/slow"), time.monotonic()
+        shop.settled()
+        assert slow.result().startswith("v1")
+        assert time.monotonic() - begun < 50
+    old.refresh_from_db()
+    assert old.status == "terminated"
+
+
+def test_a_successor_waits_for_the_port_that_its_predecessor_had_open_and_for_no_other(shop: Shop):
+    shop.deploy(web=web("v1"))
+    shop.site.until(lambda: version_at(shop.inner("web")) == "v1", "the first answer")
+    shop.apply(web=running("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"))
+    new = shop.successor()
+    shop.site.until(lambda: bool(Allocation.objects.get(pk=new.pk).progress), "a word about the port")
+    new.refresh_from_db()
+    assert (new.progress, new.up_at, new.exposed) == ("waits until it opens port 8080/tcp", None, "8080 9999")
+    shop.container(new).exec_run(["touch", "/tmp/go"])
+    shop.settled()
+    assert (shop.row("web").progress, version_at(shop.inner("web"))) == ("", "v2")
+
+
+def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: Shop):
+    shop.ports, order = PORTS, {"update": {"order": "start-first"}, "healthcheck": CHECK}
+    shop.deploy(web=web("v1", **order), proxy=proxy())
+    (front,), place = shop.fronts(), shop.public("web")
+    with closing(socket.socket(type=socket.SOCK_DGRAM)) as flow:
+        flow.settimeout(10)
+        flow.connect(shop.public("web", "udp"))
+        flow.send(b"?")
+        assert flow.recv(9) == b"v1"
+        with visited(place) as outside, visited(shop.inner("proxy")) as inside:
+            shop.apply(web=web("v2", 2, **order), proxy=proxy())
+            shop.successor()
+            shop.settled()
+        assert set(outside) == set(inside) == {"v1", "v2"}, (outside, inside)
+        flow.send(b"?")
+        assert flow.recv(9) == b"v2"
+    assert shop.fronts() == [front]
+    external = shop.site.docker.external_containers(shop.site.node.identity.did)
+    assert front.id not in {one.container_id for one in external}
+
+    front.kill()
+    front.wait()
+    reconciliation.compare(shop.site.node)
+    assert version_at(place) == version_at(shop.inner("proxy")) == "v2"
+
+    stop_ask(shop.deployment, "enough")
+    shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
+    assert shop.fronts() == []
+
+
+@pytest.mark.long
+def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(shop: Shop):
+    shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
+    shop.deploy(web=web("v1", replicas=3, healthcheck=check), proxy=proxy())
+    reconciliation.compare(shop.site.node)  # the worker's task, which nobody runs here
+    place = shop.public("web-1")
+    assert Counter(get(place) for _ in range(6)) == {f"v1 web-{number}": 2 for number in (1, 2, 3)}
+    assert shop.resolved("web-2", by="proxy") == {shop.row("web-2").priv_addr}
+
+    get(shop.inner("web-2"), "/ill")
+    shop.site.until(lambda: shop.row("web-2").health == "unhealthy", "the copy to be unhealthy")
+    reconciliation.compare(shop.site.node)
+    assert {get(shop.inner("proxy")) for _ in range(4)} == {"v1 web-1", "v1 web-3"}
+
+    with visited(place) as seen:
+        shop.apply(web=web("v1", replicas=2, healthcheck=check), proxy=proxy())
+        get(shop.inner("web-2"), "/well")
+        shop.settled()
+        shop.apply(web=web("v2", replicas=2, healthcheck=check), proxy=proxy())
+        shop.settled()
+    assert set(seen) == {"v1", "v2"}, seen
+
+
+@pytest.mark.long
+def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):
+    shop.deploy(web=web("v1"), proxy=proxy())
+    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
+    with visited(shop.inner("proxy")) as seen:
+        shop.apply(web=web("v2", 1, update={"order": "start-first"}), proxy=proxy())
+        shop.successor()
+        shop.settled()
+    assert (set(seen), len(shop.fronts())) == ({"v1", "v2"}, 1), seen
+    shop.apply(web=web("v3"), proxy=proxy())
+    shop.successor()
+    shop.settled()
+    assert (version_at(shop.inner("proxy")), shop.fronts()) == ("v3", [])
+
+
+def test_an_unnamed_volume_has_one_writer(shop: Shop):
+    data = {"execution": {UNNAMED: ["/data"]}}
+    shop.deploy(web=web("v1", **data))
+    old = shop.row("web")
+    shop.apply(web=web("v2", **data))
+    shop.settled()
+    old.refresh_from_db()
+    new = shop.row("web")
+    assert old.ended_at and new.started_at and old.ended_at < new.started_at
+    assert new.gap == "only one instance may write to its volume"
+
+
+@pytest.mark.long
+def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
+    def as_before(self: Networks, label: str) -> None:
+        did = shop.site.node.identity.did
+        shop.engine.networks.create(
+            network_name(did, label), labels={"dms.node": did, "dms.deployment": label}
+        )
+
+    monkeypatch.setattr(Networks, "_create", as_before)
+    shop.deploy(web=web("v1"), proxy=proxy())
+    shop.apply(web=web("v2"), proxy=proxy())
+    shop.settled()
+    assert "earlier release" in shop.row("web").gap
+    assert version_at(shop.inner("proxy")) == "v2"
+
+
+@pytest.mark.long
+def test_copies_run_without_a_front_where_the_kernel_has_none(shop: Shop, monkeypatch):
+    monkeypatch.setattr(tool, "PROBE", [("balance", ["no address"])])
+    shop.ports = PORTS[:1]
+    shop.deploy(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
+    assert shop.fronts() == []
+    assert shop.row("web-2").notes.startswith("it has no front, because the kernel refuses")
+    assert shop.resolved("web", by="proxy") == {shop.row(name).priv_addr for name in ("web-1", "web-2")}
+    assert version_at(shop.public("web-1")) == "v1"

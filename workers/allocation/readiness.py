@@ -1,0 +1,64 @@
+"""Finds out which instances on this node have got up, and gives them their names before their rows say so."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.rules import readiness
+from deployments.allocation.services.uptime import allocations_up, port_awaited, settling
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from node.selectors import local_ids
+from workers.allocation.names import arranged
+from workers.allocation.services import advance, collect
+from workers.executors.base import Executor, ExecutorError, State
+from workers.executors.registry import executors
+
+
+def settle(deployment_id: str) -> bool:
+    """Note which of the deployment's instances on this node are up. Return True if one waits for a port or a name."""
+    (node_id, did), now = local_ids(), timezone.now()
+    ready, waits = [], False
+    for row in settling(node_id, now).filter(deployment=deployment_id).defer("spec"):
+        try:
+            executor = executors(did).get(row.executor)
+            if executor is None or executor.inspect(row.execution_id).state is not State.RUNNING:
+                collect(row.execution_id)
+            elif port := _awaited(row, executor, now):
+                port_awaited(row, port)
+                waits = True
+            else:
+                ready.append(row)
+        except ExecutorError:
+            continue  # the sweep comes back when the engine answers
+    if not ready:
+        return waits
+    # A container is without a network for a moment when it gets its names. Nobody sends it requests before it is up.
+    if not arranged(deployment_id, ready=[row.pk for row in ready]):
+        ready = [row for row in ready if row.current]
+    # A deployment that runs without trouble has no further step.
+    well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="", update=None)
+    if allocations_up(deployment_id, node_id, now, [row.execution_id for row in ready]) and not well.exists():
+        advance(deployment_id)
+    return waits
+
+
+def _awaited(row: Allocation, executor: Executor, now: datetime) -> str:
+    """Return the port that an instance of an update has yet to open, or "". A health check says more than ports."""
+    if row.open_before is None or row.health or (now_open := executor.listening(row.execution_id)) is None:
+        return ""
+    before = Allocation.objects.filter(pk=row.replaces_id or "").exclude(up_at=None).only("ports").first()
+    port = readiness.awaited(
+        now_open,
+        public=readiness.inner(row.bindings),
+        exposed=[f"{number}/tcp" for number in row.exposed.split()],
+        open_before=row.open_before,
+        public_before=readiness.inner(before.bindings if before else ()),
+    )
+    long_ago = row.started_at is None or now - row.started_at > timedelta(
+        seconds=NUMBERS.allocation_any_port_s
+    )
+    return "" if port == readiness.ANY and long_ago else port

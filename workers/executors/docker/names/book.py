@@ -1,0 +1,120 @@
+"""Remembers which addresses a deployment's containers have, and to which names they have answered.
+
+The engine gives a free address to whoever comes next. A neighbour may still use it for a name that it has resolved
+once, so the node chooses the addresses itself, from the half of the network that the engine leaves alone.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from ipaddress import IPv4Network
+from pathlib import Path
+
+from workers.executors.docker.network import locked
+
+# A name keeps so many of its latest addresses, besides those that it had when a neighbour started.
+LATEST = 16
+# The holder of so new an address may have begun after `live` was read.
+NEW_S = 60.0
+
+
+@dataclass(slots=True)
+class Entry:
+    """An address. `holder` is an instance or a front, and `key` stands for its names."""
+
+    holder: str
+    key: str
+    address: str
+    named_at: float | None = None  # since then it has led to these names
+    taken_at: float = 0.0
+    told: str = ""  # the further addresses to which the holder's container answers
+
+
+@dataclass(slots=True)
+class Page:
+    """The addresses of one deployment. `range` is empty if the engine chooses all addresses of its `network`."""
+
+    network: str = ""
+    range: str = ""
+    entries: list[Entry] = field(default_factory=list)
+
+    def of(self, holder: str) -> Entry | None:
+        """Return the address of an instance or a front."""
+        return next((one for one in self.entries if one.holder == holder), None)
+
+    def named(self, key: str) -> list[Entry]:
+        """Return the addresses to which some names have led, the latest last."""
+        found = (one for one in self.entries if key and one.key == key and one.named_at is not None)
+        return sorted(found, key=lambda one: one.named_at or 0)
+
+    def take(self, holder: str, key: str, used: Collection[str], now: float) -> Entry | None:
+        """Return the address of a container that is about to start; None if the engine has to choose.
+
+        `used` are the addresses of other running containers. While one of them has the names, the new one goes without.
+        Otherwise it gets the address to which the names have led last.
+        """
+        if (own := self.of(holder)) and own.address not in used:
+            return own
+        if own:
+            own.holder = ""
+        before = self.named(key)
+        rival = any(one.address in used for one in before)
+        if before and not rival:
+            before[-1].holder = holder
+            return before[-1]
+        taken = {*used, *(one.address for one in self.entries)}
+        addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
+        if free := next((address for address in addresses if address not in taken), ""):
+            self.entries.append(Entry(holder, key, free, None if rival else now, now))
+        return self.of(holder)
+
+    def prune(self, live: Collection[str], started: Iterable[tuple[str, float]], now: float) -> None:
+        """Forget the addresses that no `live` holder has, and that no running container is likely to know.
+
+        `started` has the key and the time of each running container.
+        """
+        kept = {one.address for one in self.entries if one.holder in live or now - one.taken_at < NEW_S}
+        running = list(started)
+        for key in {one.key for one in self.entries}:
+            named, times = self.named(key), [at for other, at in running if other != key]
+            kept.update(one.address for one in named[-(LATEST if times else 1) :])
+            for at in times:
+                later = sum((one.named_at or 0) <= at for one in named)
+                kept.update(one.address for one in named[max(0, later - 1) : later + 1])
+        self.entries = [one for one in self.entries if one.address in kept]
+
+
+class Book:
+    """Keeps a file for each deployment in `folder`."""
+
+    def __init__(self, folder: Path, lock: Path) -> None:
+        self._folder = folder
+        self._lock = lock
+
+    def read(self, deployment_id: str) -> Page:
+        """Return the deployment's page, or an empty one."""
+        try:
+            stored = json.loads((self._folder / deployment_id).read_text())
+        except (FileNotFoundError, ValueError):
+            return Page()
+        return Page(stored["network"], stored["range"], [Entry(**one) for one in stored["entries"]])
+
+    @contextmanager
+    def changing(self, deployment_id: str) -> Iterator[Page]:
+        """Store what the block changes. Other threads and processes wait meanwhile."""
+        with locked(self._lock):
+            page = self.read(deployment_id)
+            before = asdict(page)
+            yield page
+            if asdict(page) != before:
+                self._folder.mkdir(parents=True, exist_ok=True)
+                temporary = self._folder / "new"
+                temporary.write_text(json.dumps(asdict(page)))
+                temporary.replace(self._folder / deployment_id)
+
+    def drop(self, deployment_id: str) -> None:
+        """Forget a deployment that has ended."""
+        (self._folder / deployment_id).unlink(missing_ok=True)

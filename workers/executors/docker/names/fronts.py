@@ -1,0 +1,97 @@
+"""The front of a service: a container that holds its names and public ports, and leads connections to its instances.
+
+Its process only sleeps. The kernel forwards by the rules in its network namespace, which end with the container.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from docker.errors import APIError, NotFound
+
+from deployments.allocation.rules.names import Front
+from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
+from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.launch import PORT_TAKEN
+from workers.executors.docker.names.seats import FRONT, Listed, Seats
+from workers.executors.docker.names.tool import Tool
+from workers.executors.docker.rules.container import container_name
+from workers.executors.docker.rules.seat import bindings
+
+SHAPE = f"{LABEL}.shape"
+# Packets leave by the link on which they came. The front must not tell its clients to go there directly.
+FORWARDING = {
+    "net.ipv4.ip_forward": "1",
+    "net.ipv4.conf.all.send_redirects": "0",
+    "net.ipv4.conf.default.send_redirects": "0",
+}
+
+
+class Fronts:
+    """The fronts of one node. `bind_address` is the address on which their ports listen, empty for all."""
+
+    def __init__(self, engine: Engine, seats: Seats, tool: Tool, node_did: str, bind_address: str) -> None:
+        self._engine = engine
+        self._seats = seats
+        self._tool = tool
+        self._node_did = node_did
+        self._bind_address = bind_address
+        self._pointed: dict[str, tuple[str, ...]] = {}  # by container and start
+
+    def fits(self, container: Listed, front: Front | None) -> bool:
+        """Say whether a container can serve as this front. It cannot change its names or ports."""
+        return (
+            front is not None
+            and container["State"] == "running"
+            and container["Labels"][SHAPE] == self._shape(front)
+        )
+
+    def _shape(self, front: Front) -> str:
+        return hashlib.sha256(repr((replace(front, targets=()), self._bind_address)).encode()).hexdigest()
+
+    def create(self, deployment_id: str, network: str, front: Front) -> None:
+        """Start a front that leads nowhere yet."""
+        client, name = self._engine.client(), container_name(self._node_did, f"{deployment_id} {front.id}")
+        seat = self._seats.take(
+            deployment_id, network, holder=front.id, key=front.service, names=front.names, container=name
+        )
+        published = bindings(front.ports, self._bind_address)
+        document = self._tool.document(
+            deployment_id,
+            ["sleep", "2147483647"],
+            NetworkMode=network,
+            PortBindings=published,
+            Sysctls=FORWARDING,
+        )
+        document["Labels"] |= {EXECUTOR: "front", FRONT: front.id, SHAPE: self._shape(front), **seat.labels}
+        document |= {
+            "StopSignal": "SIGKILL",
+            "ExposedPorts": {port: {} for port in published},
+            "NetworkingConfig": {"EndpointsConfig": {network: seat.endpoint}},
+        }
+        made = self._tool.with_image(lambda: client.create_container_from_config(document, name=name)["Id"])  # type: ignore[no-untyped-call]
+        try:
+            client.start(made)
+        except APIError as error:
+            self.remove(made)
+            if any(mark in words(error) for mark in PORT_TAKEN):
+                detail = f"a port is already in use on this machine: {words(error)}"
+                raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
+            raise
+
+    def point(self, container: str, addresses: Sequence[str]) -> None:
+        """Lead new connections to these addresses."""
+        wanted = (self._engine.client().inspect_container(container)["State"]["StartedAt"], *addresses)
+        if self._pointed.get(container) != wanted:
+            self._pointed.pop(container, None)
+            self._tool.inside(container, ("balance", addresses))
+            self._pointed[container] = wanted
+
+    def remove(self, container: str) -> None:
+        """Remove a front. Harmless when it is gone."""
+        self._pointed.pop(container, None)
+        with suppress(NotFound):
+            self._engine.client().remove_container(container, force=True)

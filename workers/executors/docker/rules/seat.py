@@ -1,0 +1,63 @@
+"""The place of a container in its deployment's network: its address, its names and its public ports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from deployments.rules.ports import PortBinding
+from workers.executors.base import LABEL, ExecutionRequest
+
+# The label with the `Naming.key` of a container whose address the node has chosen.
+KEY = f"{LABEL}.names"
+HOSTNAME_MAX = 63
+
+
+@dataclass(frozen=True, slots=True)
+class Seat:
+    """The `names` that a container has from its start. Without an `address`, the engine chooses one."""
+
+    names: tuple[str, ...]
+    address: str = ""
+    key: str = ""
+    publishes: bool = True
+    notes: tuple[str, ...] = ()
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels by which the node finds the seat again."""
+        return {KEY: self.key} if self.address else {}
+
+    @property
+    def endpoint(self) -> dict[str, Any]:
+        """The engine's document of it."""
+        fixed = {"IPAMConfig": {"IPv4Address": self.address}} if self.address else {}
+        return {"Aliases": aliases(self.names), **fixed}
+
+
+def names_in(request: ExecutionRequest) -> tuple[str, ...]:
+    """Return all names by which others may look for an execution."""
+    return (request.dns_name, *map(str, request.params.get("network_aliases") or ()))
+
+
+def aliases(names: Iterable[str]) -> list[str]:
+    """Return each name with and without the search domain, which a lookup may add."""
+    plain = dict.fromkeys(name.removesuffix(".internal") for name in names if name)
+    return [alias for name in plain for alias in (name, f"{name}.internal")]
+
+
+def hostname(request: ExecutionRequest, seat: Seat) -> str:
+    """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
+    name = str(request.params.get("hostname") or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
+    withheld = name in aliases(names_in(request)) and name not in aliases(seat.names)
+    return f"{name[: HOSTNAME_MAX - 7]}-{request.execution_id[:6]}" if withheld else name
+
+
+def bindings(ports: Iterable[PortBinding], bind_address: str) -> dict[str, list[dict[str, str]]]:
+    """Return the engine's document of public ports."""
+    found: dict[str, list[dict[str, str]]] = {}
+    for port in ports:
+        entry = {"HostIp": port.address or bind_address, "HostPort": str(port.public)}
+        found.setdefault(f"{port.private}/{port.protocol}", []).append(entry)
+    return found
