@@ -235,6 +235,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         "create": Verb("/dms/node/deployment/new"),
         "stop": Verb("/dms/node/deployment/shutdown"),
         "start": Verb("/dms/node/deployment/start"),
+        "move": Verb("/dms/node/deployment/move"),
         "restart": Verb("/dms/node/allocation/restart"),
         "update": Verb(UPDATE),
         "plan": Verb(f"{UPDATE}/plan"),

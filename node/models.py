@@ -103,6 +103,10 @@ class Node(Recorded):
         null=True, blank=True, editable=False, help_text="Nothing has run here any more since then."
     )
     drain_reason = models.CharField(max_length=200, blank=True, editable=False)
+    vacating = models.BooleanField(default=False, editable=False, help_text="Its drain moves services away.")
+    vacate_by = models.DateTimeField(
+        null=True, blank=True, editable=False, help_text="Its drain stops what has not left by then."
+    )
 
     objects = OwnNodes()  # type: ignore[misc, assignment]
     known = RecordedRows.as_manager()

@@ -273,6 +273,8 @@ class Numbers(BidNumbers):
     allocation_any_port_s: float = 30.0
     allocation_port_look_s: float = 0.25
     update_early_ends_max: int = 2
+    # Work that has notice to leave a machine tries to move so often.
+    move_again_s: float = 300.0
 
     # Defaults and limits of health checks.
     health_interval_s: float = 30.0

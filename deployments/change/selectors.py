@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from django.db.models import QuerySet
+from django.db.models import F, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import under
@@ -78,7 +78,10 @@ def listed(versions: QuerySet[Version]) -> QuerySet[Version]:
 def entries_of(versions: Iterable[Version]) -> list[Entry]:
     """Return the entries of `listed` versions."""
     rows = list(versions)
-    courses = {row.version_id: _course(row) for row in _updates().filter(version__in=rows)}
+    courses = {
+        row.version_id: _course(row)
+        for row in _updates().filter(version__in=rows).exclude(version=F("previous"))
+    }
     names = dict(Identity.objects.filter(did__in={row.author for row in rows}).values_list("did", "name"))
     later = Version.objects.filter(deployment__in={row.deployment_id for row in rows})
     were_up = set(later.filter(follows__in={row.number for row in rows}).values_list("deployment", "follows"))

@@ -17,7 +17,7 @@ from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Facts, Waiting, Won
 from deployments.engine.observe import observe
-from deployments.engine.plan import GoBack, OnAllocations
+from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.models import Deployment
 from deployments.rules import states
@@ -90,8 +90,10 @@ def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
         only_won = isinstance(bidding, Won) and len(plan.actions) == 1
         facts = replace(plan.expected, bidding=bidding, round=deployment.attempt) if only_won else None
         learned = any(isinstance(action, OnAllocations) for action in plan.actions) and bidding != Waiting()
-        learned = learned or any(isinstance(action, GoBack) for action in plan.actions)
-        # Unless bids or another version have brought news, the plan knows the next facts without another query.
+        learned = learned or any(
+            isinstance(action, GoBack | BeginMove | CopyVolumes) for action in plan.actions
+        )
+        # Unless bids, another version or a move have brought news, the plan knows the next facts without another query.
         if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:
             break
     return plan.expected

@@ -72,6 +72,10 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             record(deployment, EventKind.RECOVERY, action.reason)
         case actions.OnUpdate():
             updates.turn(deployment, action, now)
+        case actions.BeginMove():
+            updates.begin_move(deployment, action, now)
+        case actions.CopyVolumes() | actions.CopyRest():
+            updates.copy(deployment, action)
         case actions.Widen():
             updates.widen(deployment, action.reason, now)
         case actions.StopPredecessors():

@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
+from deployments.engine import moves
 from deployments.engine.facts import Bidding, Facts, Machine, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -84,6 +85,8 @@ class Bidder:
         """Begin a round, or go on with the open one, and return how it stands."""
         deployment = self._deployment
         ensemble = pinned(ensemble_in(deployment.version_id), action.names, action.machines)
+        if facts.move is not None:
+            ensemble = moves.routed(ensemble, deployment.updates.get(pk=deployment.update_id or 0))
         answers: list[Bid] = []
         if facts.bidding == Open():
             request = deployment.bid_requests.get(round=deployment.attempt)

@@ -1,12 +1,14 @@
-"""The wishes of people about versions: change to one, promote its canaries, or cancel its update.
+"""The wishes of people about versions: change to one, move, promote canaries, or cancel an update.
 
 The caller holds the lock of the deployment's row, and has checked the version as a submission is checked.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
 
+from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.engine import updates
@@ -20,7 +22,8 @@ from deployments.rules.events import EventKind
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
 from deployments.services.timeline import announce, record
 from deployments.submit import deadline_seconds
-from deployments.version.selectors import has_run
+from deployments.version.selectors import ensemble_in, has_run
+from node.models import Node
 
 
 def change_to(
@@ -53,16 +56,15 @@ def change_to(
         has_run(deployment) and not deployment.only_tasks if ended else deployment.running_at is not None
     )
     if watched:
-        deployment.update = deployment.updates.create(
+        begun = Update(
             version=version,
             previous_id=previous,
             round=since,
             canary=0 if ended else canary,
             patience_s=deadline_seconds(deadline_s),
-            created_at=now,
-            changed_at=now,
+            origins=_keys(_tied_elsewhere(deployment)),
         )
-        deployment.save(update_fields=["update"])
+        updates.begin(deployment, begun, now)
     else:
         publications_follow(deployment)
     if ended and not watched and not deployment.only_tasks:
@@ -76,6 +78,73 @@ def change_to(
     else:
         _follow(deployment)
     return update
+
+
+def running_on(deployment: Deployment) -> dict[str, Node]:
+    """Return the node of each ensemble node of which something runs."""
+    rows = deployment.allocations.filter(desired=Desired.RUN).exclude(status__in=states.ALLOCATION_TERMINAL)
+    return {row.ensemble_node: row.node for row in rows.select_related("node").defer("spec")}
+
+
+def _tied_elsewhere(deployment: Deployment) -> dict[str, Node]:
+    """Return the ensemble nodes that the wanted version ties to another machine. They take their volumes along.
+
+    A machine that is lost cannot send any, so another `peer` is the way to go on without it.
+    """
+    nodes = ensemble_in(deployment.version_id).nodes
+    lost = set(deployment.parts.exclude(lost_at=None).values_list("site", flat=True))
+    there = {
+        name: one for name, one in running_on(deployment).items() if not (one.lost_at or one.site in lost)
+    }
+    return {
+        name: one
+        for name, one in there.items()
+        if name in nodes and nodes[name].peer not in ("", one.peer_id)
+    }
+
+
+def _keys(origins: Mapping[str, Node]) -> dict[str, str]:
+    return {name: str(node.pk) for name, node in origins.items()}
+
+
+def move_to(
+    deployment: Deployment,
+    version: Version,
+    origins: Mapping[str, Node],
+    target: str,
+    *,
+    mover: Identity,
+    now: datetime,
+    deadline_s: float | None = None,
+) -> None:
+    """Move ensemble nodes from their nodes to the peer id `target`, or to any other, where they run `version`."""
+    move = Update(
+        version=version,
+        previous_id=deployment.version_id,
+        round=deployment.attempt,
+        patience_s=deadline_seconds(deadline_s),
+        origins=_keys(origins),
+        target=target,
+    )
+    updates.want(deployment, version, now)
+    updates.begin(deployment, move, now)
+    record(deployment, EventKind.UPDATE, f"{mover.name} moves {', '.join(origins)}"[:1000], actor=mover.did)
+    _follow(deployment)
+
+
+def refuse_move(deployment: Deployment) -> None:
+    """Raise Refusal unless a deployment runs, and nothing else changes it."""
+    refuse_change(deployment)
+    short = deployment.pk[:8]
+    if deployment.update_id is not None:
+        hint = f"wait for its end, or go back: {DMS} cancel {short}"
+        raise Refusal(
+            "update_under_way", f"an update of {deployment.name} is under way", status=409, hint=hint
+        )
+    if not deployment.launched:
+        text = f"{deployment.name} is {deployment.status}: only what runs can move"
+        hint = f"{DMS} start {short} starts it; {DMS} volume copy copies a volume alone"
+        raise Refusal("deployment_not_running", text, status=409, hint=hint)
 
 
 def refuse_change(deployment: Deployment) -> None:
@@ -94,6 +163,9 @@ def refuse_change(deployment: Deployment) -> None:
             status=409,
             hint="wait until it has ended",
         )
+    if deployment.update_id is not None and _under_way(deployment).origins:
+        hint = f"wait for its end, or go back: {DMS} cancel {deployment.pk[:8]}"
+        raise Refusal("moving", f"{deployment.name} is being moved", status=409, hint=hint)
 
 
 def update_promote(deployment: Deployment, *, actor: str, name: str, now: datetime) -> None:

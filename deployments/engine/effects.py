@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from dataclasses import replace
 from datetime import datetime
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.engine import plan
-from deployments.engine.facts import Facts, Instance, Part, Waiting
+from deployments.engine.facts import Facts, Instance, Move, Part, Update, Waiting
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired, PartState, written_off
+from deployments.rules.states import AllocationStatus, Desired, PartState, TransferState, written_off
 
 
 def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
@@ -35,6 +36,21 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
             return replace(facts, queued=True, reason=action.reason, reasons=action.lines, bidding=Waiting())
         case plan.OnUpdate() | plan.Widen():
             return _on_update(facts, action, now)
+        case plan.BeginMove():
+            update = Update(
+                number=0,
+                previous=0,
+                other=facts.version,
+                round=facts.round,
+                patience_s=NUMBERS.deployment_deadline_s,
+                changed_at=now,
+                move=Move(origins=action.origins, by_notice=True),
+            )
+            return replace(facts, update=update, bidding=Waiting())
+        case plan.CopyVolumes() | plan.CopyRest():
+            assert facts.update is not None and facts.move is not None
+            copying = TransferState.FINISHING if isinstance(action, plan.CopyRest) else TransferState.COPYING
+            return replace(facts, update=replace(facts.update, move=replace(facts.move, copying=copying)))
         case plan.StopPredecessors():
             return replace(
                 facts, predecessors=tuple(replace(one, stopping=True) for one in facts.predecessors)
@@ -53,7 +69,8 @@ def _on_update(facts: Facts, action: plan.OnUpdate | plan.Widen, now: datetime) 
     if isinstance(action, plan.Pause):
         return replace(facts, update=update)
     # The next step finds out what is missing, when it has read the order of that version.
-    back = replace(update, other=facts.version, anywhere=False)
+    move = update.move and replace(update.move, volumes=False, copying=TransferState.DONE, trouble="")
+    back = replace(update, other=facts.version, anywhere=False, move=move)
     return replace(facts, version=update.other, update=back, bidding=Waiting())
 
 

@@ -23,6 +23,7 @@ from deployments.rules.states import (
     HealthState,
     PartState,
     Status,
+    TransferState,
     UpdateState,
 )
 from deployments.rules.versions import Wanted, canaries
@@ -37,7 +38,7 @@ class Machine:
     site: str = ""  # the DID of its site; empty for this one
     lost_at: datetime | None = None
     offline: bool = False  # its worker has stopped on request
-    reclaimed: bool = False  # its guest hours are over, and the deployment is a guest
+    reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,6 +58,7 @@ class Instance:
     current: bool = True  # the allocation's id means this instance
     in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
     gap: str = ""  # why
+    notice: str = ""  # why it has to leave its machine soon
 
     desired: Desired
     desired_attempt: int = 0  # above `attempt`: it is to start again
@@ -174,6 +176,21 @@ class Predecessor:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Move:
+    """The ensemble nodes that an update takes to other machines, and how far their volumes are."""
+
+    origins: Mapping[str, Machine]
+    by_notice: bool = False
+    ran_elsewhere: bool = (
+        False  # a new instance was told to run, so the newest data is no longer at its origin
+    )
+    volumes: bool = False  # the new instances that stand by need copies
+    copying: TransferState | None = TransferState.DONE  # None: a transfer has yet to be opened
+    copied_at: datetime | None = None  # the last progress
+    trouble: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Update:
     """The update that is under way."""
 
@@ -187,6 +204,7 @@ class Update:
     patience_s: float
     changed_at: datetime
     reason: str = ""
+    move: Move | None = None
 
     @property
     def back(self) -> bool:
@@ -254,6 +272,7 @@ class Facts:
     job: Job | None = None  # only at a provider
     predecessors: tuple[Predecessor, ...] = ()
     update: Update | None = None
+    moved_at: datetime | None = None  # the end of the last move; only read if an instance has notice
 
     status: Status = Status.PREPARING
     reason: str = ""
@@ -360,9 +379,31 @@ class Facts:
         return frozenset((*self.nodes_of(self.missing), *(one.node for one in new if not self.prepared(one))))
 
     def outdated(self, instance: Instance) -> bool:
-        """Say whether the wanted version has something else, or nothing, under the name of an instance."""
+        """Say whether the wanted version has something else, or nothing, under the name of an instance.
+
+        An instance that has to move counts as outdated, too.
+        """
         wanted = self.version.get(instance.name)
-        return self.job is None and (wanted is None or wanted.hash != instance.hash)
+        return self.job is None and (
+            wanted is None or wanted.hash != instance.hash or self.misplaced(instance)
+        )
+
+    @property
+    def move(self) -> Move | None:
+        """The move that is under way."""
+        return self.update.move if self.update else None
+
+    def misplaced(self, instance: Instance) -> bool:
+        """Say whether a move has to replace an instance. What had ended before it stays as it is."""
+        if (
+            self.update is None
+            or self.move is None
+            or (origin := self.move.origins.get(instance.node)) is None
+        ):
+            return False
+        if self.update.back:
+            return instance.machine.id != origin.id and instance.status is not AllocationStatus.COMPLETED
+        return instance.machine.id == origin.id and (instance.live or instance.active)
 
     def serving(self, name: str) -> bool:
         """Say whether the instance that the id of an allocation means is to run."""

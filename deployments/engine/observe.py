@@ -20,7 +20,7 @@ from deployments.allocation.rules.health import UNREADY, Unwaited
 from deployments.allocation.services.health import unwaited
 from deployments.allocation.services.uptime import trouble_of
 from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Open, Part, Predecessor, Trouble
-from deployments.engine.updates import update_of
+from deployments.engine.updates import moved_at, update_of
 from deployments.models import Deployment
 from deployments.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
@@ -48,12 +48,14 @@ MACHINE: Final = (
     "node__site",
     "node__lost_at",
     "node__left_at",
+    "node__vacate_by",
     f"node__preferences__{GUEST_HOURS}",
 )
 COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
-    "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at", "in_way", "gap",
+    "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
+    "in_way", "gap", "must_leave",
 )  # fmt: skip
 
 
@@ -74,6 +76,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         job=_job(deployment) if deployment.site else None,
         predecessors=predecessors_of(deployment),
         update=update_of(deployment),
+        moved_at=moved_at(deployment) if any(one.notice for one in instances) else None,
         status=Status(deployment.status),
         reason=deployment.reason,
         reasons=tuple(deployment.reasons),
@@ -138,6 +141,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             current=row.current,
             in_way=tuple(row.in_way),
             gap=row.gap,
+            notice=row.must_leave,
             desired=Desired(row.desired),
             desired_attempt=row.desired_attempt,
             leased=row.leased,
@@ -158,7 +162,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
 
 
 def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
-    name, site, lost_at, left_at, hours = columns
+    name, site, lost_at, left_at, vacate_by, hours = columns
     if site:
         return Machine(id=key, name=name, site=site)
     if lost_at or left_at:
@@ -171,7 +175,8 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         lost_at=lost_at,
         offline=left_at is not None
         and key != host_node().pk,  # a host node that starts stops its instances itself
-        reclaimed=bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did),
+        reclaimed=(vacate_by is not None and vacate_by <= now)
+        or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),
     )
 
 

@@ -213,6 +213,31 @@ class Conclude(OnUpdate):
     verb = "end the update"
 
 
+@dataclass(frozen=True, slots=True)
+class BeginMove(Action):
+    """Begin an update that takes ensemble nodes away from these machines."""
+
+    verb = "move"
+    origins: Mapping[str, Machine]
+
+    @property
+    def subject(self) -> str:
+        """The names of the ensemble nodes."""
+        return ", ".join(self.origins)
+
+
+class CopyVolumes(Action):
+    """Begin to copy the volumes of a move, while they are in use."""
+
+    verb = "copy the volumes"
+
+
+class CopyRest(Action):
+    """Copy what has changed in the volumes of a move, and check the copies."""
+
+    verb = "copy the rest of the volumes"
+
+
 class Widen(Action):
     """Let the ensemble nodes that an update replaces as a whole have other machines."""
 

@@ -13,7 +13,7 @@ from typing import Final
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
-from deployments.engine.rules import ending, losing, parts, placing, retiring, starting, updating
+from deployments.engine.rules import ending, losing, moving, parts, placing, retiring, starting, updating
 from deployments.engine.rules.status import with_status
 from deployments.rules.states import Desired
 
@@ -28,6 +28,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
     ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
     updating.judge,  # For the same causes an update goes back.
+    moving.on_notice,  # The owners of a machine want it back soon.
     # Which instances have to go? Whatever the cause, they are retired.
     retiring.refused_round,  # A site did not keep its bid.
     retiring.broken_launch,  # A site was lost before everything ran.
@@ -44,6 +45,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     starting.resume,
     placing.place,
     # Which may run? A new instance holds room, stands by while another is in its way, and then runs.
+    moving.copy,
     starting.promote,
     starting.start,
     parts.lift_leases,

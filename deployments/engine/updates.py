@@ -9,10 +9,11 @@ from datetime import datetime
 
 from django.db.models import QuerySet
 
+from capabilities.rules.numbers import NUMBERS
 from deployments import models
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import round_end
-from deployments.engine import plan
+from deployments.engine import moves, plan
 from deployments.engine.facts import Update
 from deployments.models import Deployment, Version
 from deployments.open.publishing import publications_follow
@@ -34,6 +35,13 @@ NEWS = {
     UpdateState.CANCELLED: "back at version {previous}",
     UpdateState.SUPERSEDED: "version {number} is superseded",
 }
+MOVE_NEWS = {
+    UpdateState.UNDOING: "the move has failed, going back",
+    UpdateState.CANCELLING: "the move is cancelled, going back",
+    UpdateState.DONE: "the move is done",
+    UpdateState.UNDONE: "it stays where it was",
+    UpdateState.CANCELLED: "the move has ended",
+}
 
 
 def update_of(deployment: Deployment) -> Update | None:
@@ -53,7 +61,47 @@ def update_of(deployment: Deployment) -> Update | None:
         patience_s=row.patience_s,
         changed_at=row.changed_at,
         reason=row.reason,
+        move=moves.move_of(deployment, row) if row.origins else None,
     )
+
+
+def moved_at(deployment: Deployment) -> datetime | None:
+    """Return when the last move has ended."""
+    return deployment.updates.exclude(origins={}).values_list("changed_at", flat=True).last()
+
+
+def begin(deployment: Deployment, update: models.Update, now: datetime) -> None:
+    """Store an update, and make it the one that is under way."""
+    update.deployment, update.created_at, update.changed_at = deployment, now, now
+    update.save()
+    deployment.update = update
+    deployment.save(update_fields=["update"])
+    _end_rounds(deployment, now)
+
+
+def begin_move(deployment: Deployment, action: plan.BeginMove, now: datetime) -> None:
+    """Begin the move for which a machine's owners have given notice."""
+    # It tries again and again while no other machine has room. The timeline has each failure.
+    deployment.updates.filter(by_notice=True, state=UpdateState.UNDONE).delete()
+    move = models.Update(
+        version_id=deployment.version_id,
+        previous_id=deployment.version_id,
+        round=deployment.attempt,
+        patience_s=NUMBERS.deployment_deadline_s,
+        origins={name: str(one.id) for name, one in action.origins.items()},
+        by_notice=True,
+    )
+    begin(deployment, move, now)
+    moves.check(deployment, move)
+    record(deployment, EventKind.UPDATE, f"moving {action.subject}: {action.reason}"[:1000])
+
+
+def copy(deployment: Deployment, action: plan.CopyVolumes | plan.CopyRest) -> None:
+    """Begin or finish the copying of a move's volumes."""
+    if isinstance(action, plan.CopyRest):
+        moves.copy_rest(_row(deployment))
+    else:
+        moves.copy_volumes(deployment, _row(deployment))
 
 
 def _row(deployment: Deployment) -> models.Update:
@@ -82,13 +130,17 @@ def turn(deployment: Deployment, action: plan.OnUpdate, now: datetime, actor: st
     if state in GOING_BACK:
         row.anywhere = False
         want(deployment, row.previous, now)
+        moves.go_back(row)
     row.save()
+    if row.origins and state in UPDATE_ENDED:
+        moves.clear_up(deployment, row)
     if state in UPDATE_ENDED:
         deployment.update = None
         Deployment.objects.filter(pk=deployment.pk).update(update=None)
         if state is not UpdateState.SUPERSEDED:
             publications_follow(deployment)
-    text = NEWS[state].format(number=row.version.number, previous=row.previous.number) + told
+    news = MOVE_NEWS if row.version_id == row.previous_id else NEWS
+    text = news[state].format(number=row.version.number, previous=row.previous.number) + told
     record(deployment, EventKind.UPDATE, text[:1000], actor=actor, state=state, version=row.version.number)
 
 
@@ -99,5 +151,9 @@ def want(deployment: Deployment, version: Version, now: datetime) -> None:
     deployment.metadata, deployment.only_tasks = dict(ensemble.metadata), ensemble.only_tasks
     deployment.demand = demand_of(ensemble).document()
     deployment.save(update_fields=["metadata", "only_tasks", "demand"])
+    _end_rounds(deployment, now)
+
+
+def _end_rounds(deployment: Deployment, now: datetime) -> None:
     for request in deployment.bid_requests.filter(decided=False):
-        round_end(request, now)  # its bids are for another version
+        round_end(request, now)  # its bids are for another version or place

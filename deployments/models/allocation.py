@@ -80,6 +80,9 @@ class Allocation(Recorded, Leased):
         blank=True,
         help_text="The allocations whose outdated instances have to end before it starts, as its node has found.",
     )
+    must_leave = models.CharField(
+        max_length=160, blank=True, help_text="Why it has to leave its machine soon."
+    )
     gap = models.CharField(max_length=120, blank=True, help_text="Why those have to end first.")
     owner = models.ForeignKey(Identity, on_delete=models.PROTECT, related_name="allocations")
     node = models.ForeignKey(

@@ -41,7 +41,7 @@ class Version(models.Model):
 
 
 class Update(models.Model):
-    """The change of a running deployment to a version. `Deployment.update` is the one that is under way."""
+    """The change of a running deployment to a version, or its move. `Deployment.update` is the one under way."""
 
     deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="updates")
     version = models.ForeignKey(Version, on_delete=models.DO_NOTHING, related_name="updates")
@@ -59,6 +59,14 @@ class Update(models.Model):
     anywhere = models.BooleanField(
         default=False, help_text="What is replaced had no room where it ran, and may get another node."
     )
+    origins = models.JSONField(
+        default=dict, blank=True, help_text="For a move: the id of the node that each ensemble node leaves."
+    )
+    target = models.CharField(
+        max_length=160, blank=True, help_text="The peer id to move to; empty: any other."
+    )
+    by_notice = models.BooleanField(default=False, help_text="The owners of a machine have caused the move.")
+    refusal = models.TextField(blank=True, help_text="Why the volumes of the move cannot be copied.")
     patience_s = models.FloatField(help_text="It fails after so long without progress.")
     failed = models.ForeignKey(
         "deployments.Allocation",

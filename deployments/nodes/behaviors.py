@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pydantic import Field
 
+from capabilities.rules.refusal import Refusal
 from deployments.nodes.services.drain import node_drain, node_work
 from deployments.nodes.services.removal import node_give_up
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message, OnNode
 from node.machine.services.drain import undrain
 from node.models import Node
+
+NOTICE_MAX_S = 30 * 86_400
 
 
 class DrainRequest(OnNode):
@@ -23,6 +26,16 @@ class DrainRequest(OnNode):
         False,
         alias="Stop",
         description="Shut down deployments with services; those with only tasks always finish.",
+    )
+    move: bool = Field(
+        False, alias="Move", description="Move services to other machines, with their volumes."
+    )
+    notice_s: float | None = Field(
+        None,
+        alias="NoticeSeconds",
+        ge=0,
+        le=NOTICE_MAX_S,
+        description="As Move, but whatever is still there after this time is stopped, and waits for a place.",
     )
 
 
@@ -42,9 +55,19 @@ class DrainResponse(Message):
 @behavior("/dms/node/drain", request=DrainRequest, response=DrainResponse, changes=True)
 def drain(call: Call, request: DrainRequest) -> DrainResponse:
     """Stop a node from accepting new work, or let it accept work again."""
+    if request.stop and (request.move or request.notice_s is not None):
+        raise Refusal(
+            "invalid_request", "Stop excludes Move and NoticeSeconds", hint="services either end or move"
+        )
     stopping = 0
     if request.drain:
-        stopping = node_drain(call, reason=request.reason.strip(), stop=request.stop)
+        stopping = node_drain(
+            call,
+            reason=request.reason.strip(),
+            stop=request.stop,
+            move=request.move,
+            notice_s=request.notice_s,
+        )
     else:
         undrain(call.node, actor=call.invoker.did)
     node = Node.objects.get(pk=call.node.pk)

@@ -37,6 +37,7 @@ _SEE = (
     "/dms/node/deployment/info",
     "/dms/node/deployment/info/difference",
     "/dms/node/deployment/info/history",
+    "/dms/node/deployment/info/move",
     "/dms/node/deployment/logs",
     "/dms/node/deployment/manifest",
     "/dms/node/deployment/status",

@@ -134,7 +134,8 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
     spec = ensemble.allocations[name]
     content = (
         node.name,
-        node.peer,
+        # A move takes a running task along, and one that has completed must not run again for it.
+        node.peer if spec.type == AllocationType.SERVICE else "",
         node.location and asdict(node.location),
         spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
         content_of(spec),

@@ -165,7 +165,11 @@ def request_for(owner: Identity, ensemble: Ensemble, called: str) -> Requested:
 def request_of(deployment: Deployment, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
     """Return the bid request for a deployment, or for its ensemble nodes with these names."""
     places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk, deployment.predecessors)
-    held = {name: place for name, place in places.items() if not _may_leave(deployment, place)}
+    update = deployment.updates.filter(pk=deployment.update_id).first() if deployment.update_id else None
+    moving = update.origins if update else {}  # their volumes come along
+    held = {
+        name: one for name, one in places.items() if name not in moving and not _may_leave(deployment, one)
+    }
     return _held(replace(Requested.of(ensemble, names), claimant=claimant_of(deployment)), held)
 
 

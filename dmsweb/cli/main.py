@@ -88,6 +88,7 @@ VERBS: dict[str, tuple[str, str]] = {
     "rollback": ("dmsweb.cli.change.versions:rollback", "Go back to an earlier version."),
     "scale": ("dmsweb.cli.change.scale:scale", "Give services other numbers of copies."),
     "promote": ("dmsweb.cli.change.versions:promote", "Let an update go on beyond its canaries."),
+    "move": ("dmsweb.cli.change.move:move", "Move a deployment with its volumes to another node or site."),
     "ask-above": (
         "dmsweb.cli.accounts.price:ask_above",
         "Set the price above which you are asked before something is deployed.",

@@ -78,6 +78,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/new": "deploy [{Name:deployment}|an ensemble]",
     "/dms/node/deployment/open": "connect to [{AllocationName} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/price/limit": "choose above which price to be asked",
+    "/dms/node/deployment/move": "move {ID:deployment}[ to {To}]",
     "/dms/node/deployment/prune": "delete ended deployments",
     "/dms/node/deployment/publish": "choose who may open [port {Port} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/run": "run a command as {Service}[ of {ID:deployment}]",

@@ -143,7 +143,9 @@ def node_drain(request: HttpRequest, pk: str) -> HttpResponse:
     payload = {
         "Drain": not asked.get("off"),
         "Reason": asked.get("reason", ""),
-        "Stop": bool(asked.get("stop")),
+        "Stop": asked.get("services") == "stop",
+        "Move": asked.get("services") == "move",
+        "NoticeSeconds": asked.get("notice") or None if asked.get("services") == "move" else None,
     }
     with refusals_told(request):
         answer = invoke(request, DRAIN, payload, node=node)

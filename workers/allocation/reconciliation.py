@@ -23,7 +23,7 @@ from deployments.allocation.services.uptime import deployments_settling
 from deployments.engine.due import under_way
 from deployments.engine.freed_resources import resources_freed
 from deployments.models import Allocation, Deployment
-from deployments.nodes.services.guests import guests_due
+from deployments.nodes.services.notice import notices_give
 from deployments.nodes.services.reconciliation import leftovers_mend
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
@@ -80,10 +80,12 @@ def take_up(
             settle(deployment_id)
     with guarded("using the free resources of", node.name):
         if waiting:  # the steps above may have taken long
-            node.refresh_from_db(fields=["draining_at", "drained_at", "drain_reason", "preferences"])
+            node.refresh_from_db(
+                fields=["draining_at", "drained_at", "drain_reason", "vacating", "vacate_by", "preferences"]
+            )
         resources_freed(node)
     with guarded("giving back to its owners", node.name):
-        for deployment_id in guests_due(node, timezone.now()):
+        for deployment_id in notices_give(node, timezone.now()):
             advance(deployment_id)
     for allocation_id, stopping in unfinished_on(node.pk):
         with guarded("starting or stopping", allocation_id):

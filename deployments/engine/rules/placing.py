@@ -74,12 +74,18 @@ def former_homes(facts: Facts) -> dict[str, Machine]:
     update, staying = facts.update, _homes(facts)
     if update is None or update.anywhere:
         return {}
+    origins = update.move.origins if update.move else {}
     places = {wanted.node: wanted.place for wanted in update.other.values()}
     same = {
         one.node for one in facts.version.values() if not one.pinned and places.get(one.node) == one.place
     }
     last = sorted(facts.current.values(), key=lambda one: one.round)
-    return {one.node: one.machine for one in last if one.node in same and one.node not in staying}
+    homes = {one.node: one.machine for one in last if one.node in same and one.node not in origins}
+    return {
+        node: one
+        for node, one in (homes | dict(origins if update.back else {})).items()
+        if node not in staying
+    }
 
 
 def _pause_over(facts: Facts, now: datetime) -> bool:

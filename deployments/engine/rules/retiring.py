@@ -77,7 +77,8 @@ def not_resumable(facts: Facts, now: datetime) -> Iterator[Action]:
     resuming = [one for one in facts.active if one.resuming]
     if not resuming:
         return
-    placed = sorted((one for one in facts.active if one.current), key=lambda one: one.round)
+    # An ensemble node is where it was placed last, also if that has ended: its volumes may have moved there.
+    placed = sorted((one for one in facts.current.values() if not one.retired), key=lambda one: one.round)
     homes = {one.node: one.machine for one in placed}
     running = {one.site for one in facts.live if one.active}
 

@@ -21,7 +21,7 @@ from deployments.engine.plan import (
 from deployments.engine.rules import turns
 from deployments.engine.rules.groups import grouped
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired
+from deployments.rules.states import AllocationStatus, Desired, TransferState
 
 
 def resume(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -56,11 +56,13 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
     """Return the new instances that may run now."""
     due = {one.key for one in turns.due(facts, now)}
     waiting: set[str] = set()
+    move = facts.move
     for one in new:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
         preparing = one.desired is Desired.STANDBY and not facts.prepared(one)
         absent = (name for name in facts.version[one.name].spec.depends_on if name in waiting)
         needs = any(not facts.serving(name) for name in absent)
+        preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
         if one.key not in due or preparing or needs or turns.in_way(facts, one):
             waiting.add(one.name)
     return [one for one in new if one.name not in waiting]

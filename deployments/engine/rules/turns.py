@@ -7,9 +7,9 @@ from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Instance
-from deployments.ensemble.model import CONTINUE
+from deployments.ensemble.model import CONTINUE, AllocationType
 from deployments.rules.failures import CRASHES
-from deployments.rules.states import AllocationStatus, Desired, HealthState
+from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState
 
 
 def due(facts: Facts, now: datetime) -> list[Instance]:
@@ -23,7 +23,7 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
     if not new or (facts.update is None and not any(changing)):
         return new
     found = [one for one in new if facts.current.get(one.name, one).retired]
-    if facts.unprepared:
+    if facts.unprepared or copying(facts):
         return found
     trying = (one for one in facts.on_trial if one.desired is Desired.RUN and not _rested(facts, one, now))
     busy = Counter(facts.version[one.name].spec.service for one in (*found, *trying))
@@ -39,6 +39,16 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
             busy[spec.service] += 1
         found.append(one)
     return found
+
+
+def copying(facts: Facts) -> bool:
+    """Say whether a move leaves the old instances alone: its volumes have not caught up, or a task has notice left."""
+    if (move := facts.move) is None:
+        return False
+    tasks = (one for one in facts.active if facts.misplaced(one) and one.name in facts.version)
+    if move.by_notice and any(facts.version[one.name].spec.type == AllocationType.TASK for one in tasks):
+        return True
+    return move.copying in (None, TransferState.COPYING, TransferState.FAILED)
 
 
 def _rested(facts: Facts, one: Instance, now: datetime) -> bool:
@@ -70,6 +80,8 @@ def gap(facts: Facts, new: Instance) -> str:
     """Return why a new instance cannot run beside the one that it replaces, or ""."""
     if facts.update is None:
         return "no update watches it"
+    if facts.move and facts.move.volumes:
+        return "the volumes are copied in between"
     if facts.whole(new):
         return f"{facts.parts[new.site].name} runs an earlier release"
     return facts.version[new.name].gap(back=facts.update.back) or (new.gap if new.name in new.in_way else "")
@@ -83,6 +95,8 @@ def in_way(facts: Facts, new: Instance) -> list[Instance]:
     together = any(one.name != new.name for one in elsewhere)
 
     def hinders(one: Instance) -> bool:
+        if facts.move and facts.move.volumes and new.node in facts.move.origins and facts.misplaced(one):
+            return True
         if one.name == new.name and not (one.current and one.active and not gap(facts, new)):
             return True
         return facts.outdated(one) and (one.name in new.in_way or (together and one in elsewhere))

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
-from deployments.engine.facts import Facts, Instance, Uncommitted, Unplaced, Update
+from deployments.engine.facts import Facts, Instance, Move, Uncommitted, Unplaced, Update
 from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, Widen
 from deployments.engine.rules import placing, turns, wording
 from deployments.engine.rules.retiring import may_move
 from deployments.ensemble.model import PAUSE
 from deployments.rules.reasons import Line, not_placed
-from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, UpdateState
+from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, TransferState, UpdateState
 from node.pages.rules.formats import span
 
 
@@ -20,6 +20,11 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
     if (update := facts.update) is None:
         return
     bids = facts.bidding
+    if update.move is not None and (verdict := _judge_move(facts, update, update.move)):
+        yield verdict
+        return
+    if update.move and update.back and (facts.missing or update.move.copying is not TransferState.DONE):
+        return  # it waits for the newest data, however long that takes
     if isinstance(bids, Unplaced) and not placing.former_homes(facts).keys().isdisjoint(bids.nodes):
         yield Widen(f"{', '.join(bids.nodes)} cannot be placed where it ran")
         return
@@ -32,10 +37,12 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
         yield _give_up(
             facts, update, wording.unfit(failed[0]), wording.failure_lines(facts, ended), failed[0]
         )
-    elif update.state is not UpdateState.PAUSED and now > _deadline(facts, update):
+    elif update.state is not UpdateState.PAUSED and now > _deadline(facts, update, now):
         unready = [one for one in facts.on_trial if not one.up]
         lines = tuple(wording.unready_line(facts, one, update.patience_s) for one in unready)
         why = lines[0]["message"] if lines else facts.reason or "it has made no progress"
+        if update.move and update.move.copying is not TransferState.DONE:
+            why, lines = f"the volumes were not copied ({update.move.trouble or 'no progress'})", ()
         begun = next((one for one in unready if not one.new), None)
         yield _give_up(facts, update, f"not ready within {span(update.patience_s)}: {why}", lines, begun)
     elif isinstance(bids, Unplaced) and update.state is UpdateState.ROLLING:
@@ -44,9 +51,24 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
         yield _give_up(facts, update, f"commit refused: {bids.detail}", bids.lines, None)
 
 
-def _deadline(facts: Facts, update: Update) -> datetime:
+def _judge_move(facts: Facts, update: Update, move: Move) -> OnUpdate | None:
+    if not update.back and move.copying is TransferState.FAILED:
+        return GoBack(move.trouble, UpdateState.UNDOING)
+    if update.back and isinstance(facts.bidding, Unplaced) and not move.ran_elsewhere:
+        return Conclude(
+            update.reason, GOING_BACK[update.state]
+        )  # the data is at home, and says where it runs
+    return None
+
+
+def _deadline(facts: Facts, update: Update, now: datetime) -> datetime:
     """Return until when the next instance has to be up. Each one that is gives the others time again."""
     moments = [update.changed_at]
+    if (move := update.move) is not None:
+        waits_for_task = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE) and turns.copying(
+            facts
+        )
+        moments.append(now if waits_for_task else move.copied_at or update.changed_at)
     for one in facts.on_trial:
         if one.up and one.up_at is not None:
             policy = facts.policy(one.name)
@@ -59,7 +81,7 @@ def _give_up(
 ) -> OnUpdate:
     if update.back:
         return Conclude(f"{update.reason}; going back has failed, too: {why}", GOING_BACK[update.state])
-    if failed is not None and facts.policy(failed.name).failure_action == PAUSE:
+    if failed is not None and update.move is None and facts.policy(failed.name).failure_action == PAUSE:
         return Pause(why, UpdateState.HALTED, lines, failed)
     return GoBack(why, UpdateState.UNDOING, lines, failed)
 

@@ -45,6 +45,10 @@ def unfit(instance: Instance) -> str:
 
 def course(update: Update) -> str:
     """Return what an update is doing."""
+    if (move := update.move) is not None:
+        origins = ", ".join(dict.fromkeys(one.name for one in move.origins.values()))
+        doing = f"moving back to {origins}: {update.reason}" if update.back else f"moving away from {origins}"
+        return doing + (f"; the volumes wait: {move.trouble}" if move.trouble else "")
     if update.back:
         return f"going back to version {update.previous}: {update.reason}"
     if update.state is UpdateState.ROLLING:

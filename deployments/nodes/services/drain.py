@@ -1,6 +1,8 @@
-"""The drain of a node: deployments with services may be shut down, those with only tasks always finish."""
+"""The drain of a node: its services may move away or be shut down, and its tasks may finish."""
 
 from __future__ import annotations
+
+from datetime import timedelta
 
 from django.db import transaction
 
@@ -13,10 +15,15 @@ from node.machine.services import drain
 from node.models import Node
 
 
-def node_drain(call: Call, *, reason: str, stop: bool) -> int:
+def node_drain(
+    call: Call, *, reason: str, stop: bool, move: bool = False, notice_s: float | None = None
+) -> int:
     """Begin to drain the node; with `stop`, shut down its deployments with services and return their number."""
     node = call.node
-    drain.drain(node, reason=reason, actor=call.invoker.did, now=call.now)
+    until = None if notice_s is None else call.now + timedelta(seconds=notice_s)
+    drain.drain(
+        node, reason=reason, actor=call.invoker.did, now=call.now, move=move or until is not None, until=until
+    )
     if not stop:
         return 0
     why = f"{node.name} is being drained" + (f": {reason}" if reason else "")

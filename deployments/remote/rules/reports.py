@@ -18,6 +18,7 @@ LONGEST: Final = {
     "exposed": 200,
     "health": 9,
     "gap": 120,
+    "must_leave": 160,
 }
 COUNT_MAX: Final = 2**31 - 1
 # Attempts are counted on, also by other sites, so they stay far below what a column holds.
@@ -40,6 +41,7 @@ class Observed:
     notes: str = ""
     notices: str = ""
     image: str = ""
+    must_leave: str = ""
     attempt: int = 0
     health_failures: int = 0
     early_ends: int = 0
@@ -102,6 +104,7 @@ class InstanceReport:
             notes=text("notes"),
             notices=text("notices"),
             image=text("image"),
+            must_leave=text("must_leave"),
             attempt=min(_count(body.get("attempt")), ATTEMPTS_MAX),
             health_failures=_count(body.get("health_failures")),
             early_ends=_count(body.get("early_ends")),

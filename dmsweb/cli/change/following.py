@@ -151,7 +151,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
         session.output.log(f"still {state} after {timeout:g} s; the update continues: {DMS} show {short}")
         session.exit(EXIT_TIMED_OUT)
     if state not in (UpdateState.DONE, UpdateState.PAUSED):
-        _tell_failed(session, update["failed"])
+        tell_failed(session, update["failed"])
         session.exit(EXIT_FAILED)
 
 
@@ -215,7 +215,7 @@ def _words(update: Mapping[str, Any], short: str) -> str:
     return f"updating to {version}"
 
 
-def _tell_failed(session: Session, instance: str) -> None:
+def tell_failed(session: Session, instance: str) -> None:
     """Print the last lines of the log of the instance that did not get ready."""
     if instance:
         node, _, name = instance.partition("_")[2].partition(".")

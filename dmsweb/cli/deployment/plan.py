@@ -11,6 +11,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, about, verb
 from dmsweb.cli.deployment.reading import tell_volumes
@@ -19,17 +20,33 @@ from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.files.luggage import Luggage
 
 
-@verb("drain", help="Make a node take no new work until --off. Running work may finish.")
+@verb("drain", help="Make a node take no new work until --off. Running work may finish, move or be stopped.")
 @click.argument("node", default="")
 @click.option("--off", is_flag=True, help="Take new work again.")
 @click.option("--stop", is_flag=True, help="Shut down deployments with services; tasks always finish.")
+@click.option("--move", is_flag=True, help="Move services to other machines, with their volumes.")
+@click.option(
+    "--notice", type=Seconds(0), help="As --move, but stop what is still there after this time, such as 15m."
+)
 @click.option("--reason", default="", help="Reason that people see when the node refuses their work.")
 @click.option("--node", "named", default="", metavar="NAME", help="The same as NODE; default: the host node.")
-def drain(session: Session, node: str, named: str, off: bool, stop: bool, reason: str) -> None:
+def drain(
+    session: Session,
+    node: str,
+    named: str,
+    off: bool,
+    stop: bool,
+    move: bool,
+    notice: float | None,
+    reason: str,
+) -> None:
     """Invoke /dms/node/drain."""
     if off and (stop or reason):
         raise click.UsageError("--off takes neither --stop nor --reason")
-    request = about(node or named, {"Drain": not off, "Reason": reason, "Stop": stop})
+    leaving = {"Move": True, "NoticeSeconds": notice} if move or notice is not None else {}
+    if leaving and (off or stop):
+        raise click.UsageError("--move and --notice take neither --off nor --stop")
+    request = about(node or named, {"Drain": not off, "Reason": reason, "Stop": stop} | leaving)
     answer = session.call("/dms/node/drain", request)
     session.show(answer, lambda out: out.line(_drain_line(answer)))
 

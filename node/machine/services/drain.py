@@ -13,16 +13,19 @@ from node.models import Node, Onboarding, Reservation
 from node.pages.live import changed
 
 
-def drain(node: Node, *, reason: str, actor: str, now: datetime) -> bool:
-    """Start to drain the node. Return False when it was draining before; then only the reason changes.
+def drain(
+    node: Node, *, reason: str, actor: str, now: datetime, move: bool = False, until: datetime | None = None
+) -> bool:
+    """Start to drain the node. Return False when it was draining before; then only its terms change.
 
+    `move`: its services shall move away. `until`: what is still there then is stopped.
     This takes the ledger's lock, so that no commit that began earlier is decided afterwards.
     """
     with transaction.atomic():
         if Onboarding.objects.filter(node=node).exists():
             lock(node)
         begun = Node.objects.filter(pk=node.pk, draining_at=None).update(draining_at=now, drained_at=None)
-        Node.objects.filter(pk=node.pk).update(drain_reason=reason)
+        Node.objects.filter(pk=node.pk).update(drain_reason=reason, vacating=move, vacate_by=until)
         if begun:
             text = "draining: accepts no new work" + (f" ({reason})" if reason else "")
             node_event(node, "draining", text, actor=actor, reason=reason)
@@ -37,7 +40,7 @@ def undrain(node: Node, *, actor: str) -> bool:
         ended = (
             Node.objects.filter(pk=node.pk)
             .exclude(draining_at=None)
-            .update(draining_at=None, drained_at=None, drain_reason="")
+            .update(draining_at=None, drained_at=None, drain_reason="", vacating=False, vacate_by=None)
         )
         if ended:
             node_event(node, "draining", "accepts work again", actor=actor)

@@ -55,6 +55,8 @@ V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 D: /dms/node/deployment/update/scale
+D: /dms/node/deployment/move
+V: /dms/node/deployment/info/move
 V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
@@ -168,6 +170,7 @@ TEAM_D: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployment
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
 TEAM_D: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
+D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
@@ -262,6 +265,8 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
+OWNER: /dms/node/deployment/move POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
+SEE: /dms/node/deployment/info/move
 SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/v1/versions/
 SEE: api/v1/versions/(?P<pk>[/.]+)/
 MANAGE: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/

@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from deployments.allocation.services.lifecycle import Ending, allocation_ended
 from deployments.engine.advance import deployment_advance
 from deployments.models import Deployment
-from deployments.nodes.services.guests import guests_due
+from deployments.nodes.services.notice import notices_give
 from deployments.rules import states
 from node.capability.rules.preferences import GUEST_HOURS, Facts, closes_at, compare, read
 from node.machine.rules.resources import Resources
@@ -83,16 +83,16 @@ def test_guests_get_notice_then_stop_and_go_on_elsewhere(node: Node) -> None:
     alice, bob = world.make_owner("alice"), world.make_owner("bob")
     own, guest = running(node, alice), running(node, bob)
     now = timezone.now()
-    assert guests_due(node, now) == []
+    assert notices_give(node, now) == set()
     hours(node, now - timedelta(hours=2), now + timedelta(minutes=10), own=[alice.did])
     for _ in range(2):
-        assert guests_due(node, now) == []
+        assert notices_give(node, now) == {guest.pk}
     (notice,) = guest.events.filter(kind="notice")
     assert "is for its owners from" in notice.text
     hours(node, now - timedelta(hours=2), now - timedelta(minutes=2), own=[alice.did])
-    assert guests_due(node, now) == [guest.pk]
+    assert notices_give(node, now) == {guest.pk}
     assert (deployment_advance(guest.pk), deployment_advance(own.pk)) == (states.UPDATING, states.RUNNING)
-    assert guests_due(node, now) == []
+    assert notices_give(node, now) == set()
     row = guest.allocations.get()
     assert (row.stopping, own.allocations.get().stopping) == (True, False)
     # It has the grace period of every stop. Nothing else happens before it has ended.

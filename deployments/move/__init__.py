@@ -1,0 +1,1 @@
+"""Moves of deployments to other machines."""

@@ -1,0 +1,160 @@
+"""A deployment's move to another machine, as its owner asks for it and follows it. The engine carries it out."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from django.db import transaction
+from django.db.models import Q
+
+from capabilities.key.rules.did import key_of
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.change.services import lock
+from deployments.engine.changes import move_to, refuse_move, running_on
+from deployments.ensemble.document import ensemble_document
+from deployments.ensemble.members.container import KEEP
+from deployments.ensemble.model import Ensemble
+from deployments.models import Deployment
+from deployments.transfer.moving import demand_movable, volumes_on
+from deployments.transfer.services import demand_possible
+from deployments.version.selectors import ensemble_in
+from deployments.version.services import version_next
+from node.models import Node, Peer, Volume
+from node.peers.services.remote_nodes import peer_keys
+
+NAMES_SHOWN = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """A machine to move to. One of another site has no `node` before its first bid."""
+
+    name: str
+    peer_id: str
+    node: Node | None
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """The ensemble nodes that would move, each with the node that it leaves and the volumes that it takes along."""
+
+    origins: Mapping[str, Node]
+    volumes: Mapping[str, list[Volume]]
+    target: Target | None
+    ensemble: Ensemble  # with the target as the `peer` of what moves
+    pinned: bool  # the wanted version ties some of them to their machine, so the move needs a new version
+
+    @property
+    def notes(self) -> list[str]:
+        """The sentences about what does not come along."""
+        nodes = [self.ensemble.nodes[name] for name in self.origins]
+        specs = [self.ensemble.allocations[name] for node in nodes for name in node.allocations]
+        found = {
+            "what containers wrote outside of volumes stays behind": any(
+                one.execution.params.get(KEEP) for one in specs
+            ),
+            "public ports get the address of the new machine; web addresses stay": any(
+                one.ports for one in nodes
+            ),
+            "the move makes a version with the new `peer`: write that into your file, too": self.pinned,
+        }
+        return [text for text, holds in found.items() if holds]
+
+
+def target_named(text: str) -> Target:
+    """Return the machine with this name or peer id, or the host node of the site with this name or DID."""
+    named = Q(name=text) | Q(peer_id=text)
+    if (
+        node := Node.known.filter(named, left_at=None).order_by("site", "created_at").first()
+        or Node.objects.filter(named).first()
+    ):
+        return Target(node.name, node.peer_id, node)
+    peers = list(Peer.objects.order_by("pk"))
+    for peer in peers:
+        if text in (peer.name, peer.did) or text in peer_keys(peer):
+            key = text if text in peer_keys(peer) else key_of(peer.did).peer_id()
+            return Target(peer.name or text, key, Node.known.filter(peer_id=key).first())
+    names = sorted({*Node.objects.values_list("name", flat=True), *(peer.name for peer in peers)} - {""})
+    hint = f"give one of: {', '.join(names[:NAMES_SHOWN])}"
+    raise Refusal("not_found", f"no machine or site is called {text[:200]!r}", status=404, hint=hint)
+
+
+def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Route:
+    """Return the move of these ensemble nodes, or of all, to a machine; to any other if `to` is empty.
+
+    Raise Refusal if it cannot work. Nothing moves if all are there already.
+    """
+    refuse_move(deployment)
+    ensemble, target = ensemble_in(deployment.version_id), target_named(to) if to else None
+    if unknown := sorted(set(nodes) - ensemble.nodes.keys()):
+        hint = f"its nodes are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
+        raise Refusal(
+            "not_found", f"{deployment.name} has no node {unknown[0][:200]!r}", status=404, hint=hint
+        )
+    origins = {
+        name: node
+        for name, node in running_on(deployment).items()
+        if name in (nodes or ensemble.nodes) and not (target and target.peer_id == node.peer_id)
+    }
+    pinned = any(ensemble.nodes[name].peer for name in origins)
+    if pinned and target is None:
+        text = f"`peer` ties {deployment.name} to its machine"
+        raise Refusal(
+            "pinned", text, status=409, hint=f"name the new one: {DMS} move {deployment.pk[:8]} --to MACHINE"
+        )
+    demand_movable(deployment, origins)
+    volumes = volumes_on(deployment, origins)
+    for volume in (one for listed in volumes.values() for one in listed):
+        if target and target.node:
+            demand_possible(volume, target.node)
+    return Route(origins, volumes, target, _tied(ensemble, origins, target), pinned)
+
+
+def _tied(ensemble: Ensemble, names: Collection[str], target: Target | None) -> Ensemble:
+    tied = {name: replace(ensemble.nodes[name], peer=target.peer_id) for name in names} if target else {}
+    return replace(ensemble, nodes={**ensemble.nodes, **tied})
+
+
+def deployment_move(
+    deployment: Deployment,
+    mover: Identity,
+    to: str,
+    nodes: Collection[str],
+    *,
+    now: datetime,
+    deadline_s: float | None,
+) -> Route:
+    """Begin to move a deployment, and return the route."""
+    with transaction.atomic():
+        deployment = lock(deployment)
+        route = route_of(deployment, to, nodes)
+        if not route.origins:
+            return route
+        version, target = deployment.version, route.target
+        if route.pinned and target:
+            ensemble, source = ensemble_in(version.pk), version.source
+            pinned = [name for name in route.origins if ensemble.nodes[name].peer]
+            staying = {node.peer for node in ensemble.nodes.values() if node.name not in pinned}
+            ensemble, peers = _tied(ensemble, pinned, target), {ensemble.nodes[name].peer for name in pinned}
+            if peers & staying or not all(peer in source for peer in peers):
+                source = json.dumps(ensemble_document(ensemble), indent=2)
+            for peer in peers - staying:
+                source = source.replace(peer, target.peer_id)
+            version = version_next(
+                deployment, ensemble, source=source, author=mover.did, note=f"moved to {target.name}"
+            )
+        move_to(
+            deployment,
+            version,
+            route.origins,
+            target.peer_id if target else "",
+            mover=mover,
+            now=now,
+            deadline_s=deadline_s,
+        )
+    return route

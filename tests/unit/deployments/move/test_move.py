@@ -1,0 +1,261 @@
+"""Moves on rows, with played workers. `tests/integration` has real sites copy real volumes."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance, locked
+from deployments.engine.changes import update_cancel
+from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
+from deployments.models import Deployment, Transfer
+from deployments.move.services import deployment_move
+from deployments.nodes.services.notice import notices_give
+from deployments.rules.states import TransferState
+from deployments.services.stop import stop_ask
+from deployments.transfer.services import transfer_end, transfer_set
+from node.machine.services.drain import drain, undrain
+from node.models import Node, Reservation, Volume
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import changed, played, service, tree, worked
+
+DATA = {"volume": [{"type": "local", "src": "data", "mount_destination": "/data"}]}
+
+
+@pytest.fixture
+def here(monkeypatch: pytest.MonkeyPatch, db: None) -> Node:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    return world.make_node()
+
+
+def running(node: Node, given: dict[str, Any]) -> Deployment:
+    row = world.submit(node, world.make_owner(), given)
+    played(row)
+    if any("volume" in one for one in given["allocations"].values()):
+        Volume.objects.create(node=node, owner=row.owner, folder="f", name="data", mounted_at=timezone.now())
+    return row
+
+
+def shop(node: Node) -> Deployment:
+    return running(node, tree(db=service(**DATA), web=service(depends_on=["db"])))
+
+
+def another() -> Node:
+    node = world.make_node()
+    Node.objects.filter(pk=node.pk).update(name="there")
+    return Node.objects.get(pk=node.pk)
+
+
+def move(row: Deployment, to: str = "there") -> None:
+    deployment_move(row, row.owner, to, (), now=timezone.now(), deadline_s=None)
+    played(row)
+
+
+def cancel(row: Deployment) -> None:
+    with transaction.atomic():
+        update_cancel(locked(row.pk), actor="", name="alice", now=timezone.now())
+
+
+def places(row: Deployment) -> dict[str, Node]:
+    return {one.name: one.node for one in row.instances.filter(status="running")}
+
+
+def volumes() -> set[Node]:
+    return {one.node for one in Volume.objects.filter(delete_wanted=False)}
+
+
+def caught_up(row: Deployment) -> Transfer:
+    transfer = Transfer.objects.get(state=TransferState.COPYING)
+    assert transfer_set(transfer, TransferState.CAUGHT_UP)
+    played(row)
+    return transfer
+
+
+def copied() -> None:
+    transfer = Transfer.objects.get(state=TransferState.FINISHING)
+    copy, _ = Volume.objects.update_or_create(
+        node=transfer.target,
+        owner=transfer.owner,
+        folder="f",
+        name="data",
+        defaults={"mounted_at": timezone.now()},
+    )
+    Transfer.objects.filter(pk=transfer.pk).update(copy=copy)
+    assert transfer_set(transfer, TransferState.DONE)
+
+
+def state(row: Deployment) -> tuple[str, str]:
+    row.refresh_from_db()
+    return row.status, row.updates.last().state
+
+
+def test_a_move_copies_stops_copies_the_rest_starts_and_only_then_deletes(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    assert places(row) == {"db": here, "web": here}
+    caught_up(row)
+    assert places(row) == {} and Transfer.objects.get().state == TransferState.FINISHING
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    deployment_advance(row.pk)
+    assert places(row) == {"db": there} and volumes() == {here, there}
+    played(row)
+    assert places(row) == {"db": there, "web": there} and volumes() == {there}
+    assert state(row) == ("Running", "done") and row.versions.count() == 1
+    assert {one.node for one in Reservation.objects.all()} == {there}
+
+
+def test_a_service_without_volumes_moves_without_a_gap(here: Node) -> None:
+    row, there = running(here, tree(web=service())), another()
+    deployment_move(row, row.owner, "", (), now=timezone.now(), deadline_s=None)
+    deployment_advance(row.pk)
+    while worked(row):
+        deployment_advance(row.pk)
+        assert row.allocations.get().status == "running"
+    assert places(row) == {"web": there}
+
+
+@pytest.mark.parametrize("stopped", [False, True])
+def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: bool) -> None:
+    row, _ = shop(here), another()
+    move(row)
+    if stopped:
+        caught_up(row)
+    transfer_end(Transfer.objects.get(), TransferState.FAILED, "the disk is full")
+    played(row)
+    assert places(row) == {"db": here, "web": here} and volumes() == {here}
+    assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason
+
+
+def test_what_was_written_at_the_target_comes_back_with_a_move_that_fails(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    deployment_advance(row.pk)
+    world.ended(row.allocations.get(name="web"), "exit_code", 1)
+    played(row)
+    back = caught_up(row)
+    assert (back.source.node, back.target, back.replace) == (there, here, True) and places(row) == {}
+    copied()
+    played(row)
+    assert places(row) == {"db": here, "web": here} and volumes() == {here}
+    assert state(row) == ("Running", "undone")
+
+
+def test_a_cancelled_move_touches_nothing_that_runs(here: Node) -> None:
+    row, _ = shop(here), another()
+    before = set(row.allocations.values_list("pk", "attempt"))
+    move(row)
+    with pytest.raises(Refusal, match="is being moved"):
+        changed(row, tree(db=service(2, **DATA)))
+    cancel(row)
+    played(row)
+    assert set(row.allocations.values_list("pk", "attempt")) == before
+    assert Transfer.objects.get().state == TransferState.CANCELLED and state(row) == ("Running", "cancelled")
+
+
+def test_a_stop_after_the_target_has_run_keeps_its_copy(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    stop_ask(row, "enough")
+    played(row)
+    assert volumes() == {here, there}
+    assert Volume.objects.order_by("-mounted_at").exclude(mounted_at=None)[0].node == there
+
+
+def test_a_stopped_service_follows_its_volume_when_it_is_started(here: Node) -> None:
+    row, there = running(here, tree(db=service(**DATA), web=service())), another()
+    allocation_stop_ask(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    move(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"web": there} and volumes() == {there}
+    allocation_start_ask(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    assert places(row) == {"db": there, "web": there}
+
+
+def test_another_peer_in_a_version_takes_the_volumes_along(here: Node) -> None:
+    row, there = shop(here), another()
+    given = tree(db=service(**DATA), web=service(depends_on=["db"]))
+    given["nodes"]["here"]["peer"] = there.peer_id
+    changed(row, given)
+    played(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"db": there, "web": there} and volumes() == {there}
+    move(row, here.peer_id)
+    assert row.version.number == 3 and here.peer_id in row.source and there.peer_id not in row.source
+
+
+def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> None:
+    row = shop(here)
+    played(world.submit(here, row.owner, tree(backup=service(**DATA))))
+    another()
+    with pytest.raises(Refusal, match="mounts the volume data, too"):
+        move(row)
+
+
+def test_an_unknown_machine_is_refused_with_the_known_ones(here: Node) -> None:
+    row, _ = shop(here), another()
+    with pytest.raises(Refusal) as refused:
+        move(row, "their")
+    assert "there" in refused.value.hint
+
+
+def test_a_drain_moves_services_and_lets_tasks_finish(here: Node) -> None:
+    row = shop(here)
+    task = world.submit(here, row.owner, world.ensemble({"job": world.allocation("task")}))
+    played(task)
+    there, now = another(), timezone.now()
+    drain(here, reason="", actor="", now=now, move=True)
+    assert notices_give(Node.objects.get(pk=here.pk), now) == {row.pk}
+    played(row)
+    caught_up(row)
+    copied()
+    played(row)
+    assert places(row) == {"db": there, "web": there} and places(task) == {"job": here}
+
+
+def test_work_without_another_place_runs_until_its_notice_ends(here: Node) -> None:
+    row, now = shop(here), timezone.now()
+    drain(here, reason="", actor="", now=now, move=True, until=now + timedelta(minutes=5))
+    notices_give(Node.objects.get(pk=here.pk), now)
+    played(row)
+    played(row)
+    assert places(row) == {"db": here, "web": here} and state(row) == ("Running", "undone")
+    Node.objects.filter(pk=here.pk).update(vacate_by=now)
+    played(row)
+    assert places(row) == {} and volumes() == {here}
+    undrain(here, actor="")
+    Deployment.objects.filter(pk=row.pk).update(updated_at=timezone.now() + timedelta(seconds=1))
+    played(row)
+    assert places(row) == {"db": here, "web": here}
+
+
+def test_a_notice_is_withdrawn_with_its_drain(here: Node) -> None:
+    row, now = shop(here), timezone.now()
+    drain(here, reason="", actor="", now=now, move=True)
+    notices_give(Node.objects.get(pk=here.pk), now)
+    undrain(here, actor="")
+    notices_give(Node.objects.get(pk=here.pk), now)
+    another()
+    played(row)
+    assert not row.updates.exists()
