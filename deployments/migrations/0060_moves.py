@@ -6,7 +6,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
 
     dependencies = [
-        ('deployments', '0057_version_follows'),
+        ('deployments', '0059_open_before'),
     ]
 
     operations = [

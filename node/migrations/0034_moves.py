@@ -6,7 +6,7 @@ from django.db import migrations, models
 class Migration(migrations.Migration):
 
     dependencies = [
-        ('node', '0032_lending'),
+        ('node', '0033_copies_beside'),
     ]
 
     operations = [
