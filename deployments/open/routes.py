@@ -73,8 +73,7 @@ def route_of(deployment_id: str, name: str) -> Route:
 
 
 def _works(row: Allocation) -> bool:
-    healthy = row.health == HealthState.HEALTHY
-    return healthy or (row.health == HealthState.NONE and row.up_at is not None)
+    return row.up_at is not None and row.health in (HealthState.NONE, HealthState.HEALTHY)
 
 
 def _in_transit(row: Allocation, *, updating: bool) -> bool:

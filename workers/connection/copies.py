@@ -31,7 +31,7 @@ PORTS_MAX: Final = 10_000
 
 @dataclass(slots=True, eq=False)
 class ServicePort:
-    """What this process knows about a port of a service. All of its visitors share that."""
+    """A port of a service, as this process knows it. All of its visitors share that knowledge."""
 
     deployment: str
     name: str

@@ -285,7 +285,8 @@ UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dm
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
 """)
 # What is sent with a POST where an empty form does not get as far as the question who may.
-BODIES: dict[str, dict[str, str]] = {
+BODIES: dict[str, dict[str, object]] = {
+    "POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/": {"replicas": {"hello": 2}},
     "POST:deployments/<str:pk>/share/": {"with": "nobody", "level": "see"},
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
