@@ -5,7 +5,6 @@ It is not stored, so it always matches the rows, whether a worker of this site o
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 from uuid import UUID
@@ -18,52 +17,72 @@ from deployments.ensemble.manifest import (
     manifest_key,
     node_manifest,
 )
+from deployments.ensemble.standby import standby_name
 from deployments.models import Deployment
+from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.remote.services.parts import own_hosts
+from deployments.rules.states import AllocationStatus
 from node.actors.rules.handle import Handle
 from node.models import Node
 
-SHOWN = {
-    "type": "type",
-    "node_id": "ensemble_node",
-    "name": "name",
-    "dns_name": "dns_name",
-    "status": "status",
-    "priv_addr": "priv_addr",
-    "ports": "ports",
-    "healthcheck": "spec__healthcheck",
-    "provider": "node_id",
-    "host": "host",
-}
+COLUMNS = (
+    "type", "ensemble_node", "name", "dns_name", "status", "priv_addr", "ports", "spec__healthcheck", "node_id", "host",
+    "spare", "round",
+)  # fmt: skip
 
 
 def manifest_of(deployment: Deployment) -> dict[str, Any]:
     """Return the manifest: each allocation with its node, address and ports; empty before the placement."""
-    lines = [
-        dict(zip(SHOWN, line, strict=True)) for line in deployment.allocations.values_list(*SHOWN.values())
-    ]
-    if not lines:
+    rows = list(deployment.instances.filter(SERVING_OR_SPARE).values_list(*COLUMNS, named=True))
+    if not rows:
         return {}
-    for line in lines:
-        line["id"] = allocation_id(deployment.pk, line["node_id"], line["name"])
-    hosts = own_hosts(line["provider"] for line in lines)
-    # By ensemble node: all allocations of one run on the same node.
-    addresses = {line["node_id"]: hosts.get(line["provider"], line["host"]) for line in lines}
-    rows = {manifest_key(line["node_id"], line.pop("name")): line for line in lines}
-    providers = _nodes({deployment.orchestrator_id, *(row["provider"] for row in rows.values())})
+    standbys: dict[str, dict[int, str]] = {}
+    for node, number in sorted({(row.ensemble_node, row.round) for row in rows if row.spare}):
+        listed = standbys.setdefault(node, {})
+        listed[number] = standby_name(node, len(listed) + 1)
+    hosts = own_hosts(row.node_id for row in rows)
+    providers = _nodes({deployment.orchestrator_id, *(row.node_id for row in rows)})
+    allocations: dict[str, Any] = {}
+    nodes: dict[str, Any] = {}
+    for row in rows:
+        node = standbys[row.ensemble_node][row.round] if row.spare else row.ensemble_node
+        key, provider = manifest_key(node, row.name), providers[row.node_id]
+        own = allocation_id(deployment.pk, node, row.name)
+        allocations[key] = allocation_manifest(
+            id=own,
+            type=row.type,
+            node_id=node,
+            handle=_inbox(provider.identity.did, own),
+            dns_name=row.dns_name,
+            status=AllocationStatus.STANDBY
+            if row.spare and row.status == AllocationStatus.PENDING
+            else row.status,
+            priv_addr=row.priv_addr,
+            ports=row.ports,
+            healthcheck=row.spec__healthcheck,
+            redundancy_group=row.name if row.ensemble_node in standbys else "",
+            is_standby=row.spare,
+        )
+        # All allocations of an ensemble node run on the same node.
+        if node not in nodes:
+            nodes[node] = node_manifest(
+                id=node,
+                peer=provider.peer_id,
+                handle=_handle(provider.identity.did),
+                allocations=(),
+                pub_address=hosts.get(row.node_id, row.host),
+                location=provider.location,
+                standbys=standbys.get(node, {}).values(),
+                redundancy_role="standby" if row.spare else "primary",
+            )
+        nodes[node]["allocations"].append(key)
     return ensemble_manifest(
         id=deployment.pk,
         orchestrator=_orchestrator(deployment, providers[deployment.orchestrator_id].identity.did),
-        allocations={
-            key: allocation_manifest(
-                handle=_inbox(providers[row["provider"]].identity.did, row["id"]),
-                **{name: value for name, value in row.items() if name not in ("provider", "host")},
-            )
-            for key, row in rows.items()
-        },
-        nodes=_ensemble_nodes(rows, providers, addresses),
+        allocations=allocations,
+        nodes=nodes,
         contracts=deployment.ensemble["V1"].get("contracts") or {},
-        subnet={"dns_records": {dns_record(row["dns_name"]): row["priv_addr"] for row in rows.values()}},
+        subnet={"dns_records": {dns_record(row.dns_name): row.priv_addr for row in rows if not row.spare}},
         metadata=deployment.metadata,
     )
 
@@ -88,24 +107,3 @@ def _inbox(did: str, inbox: str) -> dict[str, Any]:
     """Return the handle of an allocation or an ensemble: that of its node, with an inbox of its own."""
     handle = _handle(did)
     return handle | {"addr": handle["addr"] | {"inbox": inbox}}
-
-
-def _ensemble_nodes(
-    rows: Mapping[str, Mapping[str, Any]], providers: Mapping[UUID, Node], addresses: Mapping[str, str]
-) -> dict[str, Any]:
-    allocations: dict[str, list[str]] = {}
-    where: dict[str, Node] = {}
-    for key, row in rows.items():
-        allocations.setdefault(row["node_id"], []).append(key)
-        where.setdefault(row["node_id"], providers[row["provider"]])
-    return {
-        name: node_manifest(
-            id=name,
-            peer=where[name].peer_id,
-            handle=_handle(where[name].identity.did),
-            allocations=keys,
-            pub_address=addresses[name],
-            location=where[name].location,
-        )
-        for name, keys in allocations.items()
-    }

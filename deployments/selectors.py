@@ -17,6 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
 from deployments.ensemble.problems import Problem
+from deployments.ensemble.standby import data_warnings
 from deployments.models import (
     DOCUMENTS,
     Allocation,
@@ -32,6 +33,7 @@ from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
+from deployments.version.selectors import ensemble_in
 from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 
@@ -377,11 +379,13 @@ def launched(of: str = "") -> Q:
 
 def warnings_of(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
-    if len(deployment.ensemble["V1"].get("nodes", ())) < 2:
-        return []
-    return apart_warnings(
-        deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
-    )
+    nodes = deployment.ensemble["V1"].get("nodes", {})
+    redundant = any(node.get("redundancy") for node in nodes.values())
+    found = data_warnings(ensemble_in(deployment.version_id)) if redundant else []
+    if len(nodes) < 2:
+        return found
+    placed = deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
+    return found + apart_warnings(placed)
 
 
 def levels_of(identity: Identity) -> dict[str, Level]:

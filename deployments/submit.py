@@ -22,6 +22,7 @@ from deployments.content.services import pulled
 from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
+from deployments.ensemble.standby import data_warnings
 from deployments.files.services import demand_bundles
 from deployments.image.services import with_images
 from deployments.models import Deployment
@@ -37,6 +38,7 @@ from deployments.services.confinement import refuse_forbidden
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
+from deployments.version.selectors import ensemble_in
 from deployments.version.services import version_create
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, volumes_adopted
@@ -211,8 +213,8 @@ def _queue_seconds(requested: float | None) -> float:
 
 
 def notices_record(deployment: Deployment, added: Iterable[str], parsed: Parsed | None) -> None:
-    """Say on the timeline what the site has added to a version, and which of its members have no effect."""
-    for text in added:
+    """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
+    for text in (*added, *(one.message for one in data_warnings(ensemble_in(deployment.version_id)))):
         record(deployment, EventKind.NOTICE, text)
     for text in notices(parsed) if parsed else ():
         record(deployment, EventKind.NOTICE, text, in_vain=True)

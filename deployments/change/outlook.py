@@ -18,7 +18,15 @@ from deployments.ensemble import Parsed
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.plan.services import Plan, plan
-from deployments.price.services import AGREE, limit_of, price_in, prices_of, question_about, total_of
+from deployments.price.services import (
+    AGREE,
+    limit_of,
+    price_in,
+    prices_of,
+    question_about,
+    total_of,
+    with_standbys,
+)
 from deployments.quota.services import quota_reasons
 from deployments.rules import states
 from deployments.rules.reasons import Line, line
@@ -81,7 +89,7 @@ def outlook_of(change: Change) -> Outlook:
         made = _planned(deployment, ensemble)
         fits, reasons = made.placeable, made.reasons
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
-    after = Total.of(prices.values()) if fits else Total()
+    after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
     limit = limit_of(change.author)
     asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""

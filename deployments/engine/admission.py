@@ -90,7 +90,9 @@ def admit(
     # The levels of `depends_on` also count the allocations that run already.
     placed = replace(ensemble, nodes=bid_for.nodes)
     attempts = {one.name: one.attempts for one in held}
-    commit_placement(deployment, placed, providers, None, attempts=attempts, change=change)
+    commit_placement(
+        deployment, placed, providers, None, attempts=attempts, change=change, spare=held[0].spare
+    )
     until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
     Job.objects.filter(pk=deployment.pk).update(committed_until=until)
     record(deployment, EventKind.COMMIT, f"committed for {invoker}", actor=invoker.did)

@@ -19,6 +19,7 @@ from deployments.engine.facts import Bidding, Facts, Waiting, Won
 from deployments.engine.observe import observe
 from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations
 from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.engine.rules.standby import lacking
 from deployments.models import Deployment
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
@@ -71,14 +72,11 @@ def advance_without_bids(deployment: Deployment) -> None:
 
 def _needs_bids(facts: Facts) -> bool:
     placing = facts.status in states.PLACING and facts.job is None
-    return placing and (facts.update is None or bool(facts.missing))
+    return (placing and (facts.update is None or bool(facts.missing))) or bool(lacking(facts))
 
 
 def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
     """Take steps until the deployment has to wait; return its facts then."""
-    if deployment.unreconciled:
-        deployment.unreconciled = False
-        Deployment.objects.filter(pk=deployment.pk).update(unreconciled=False)
     facts = None
     for _ in range(STEPS_MAX):
         now = timezone.now()
@@ -96,4 +94,8 @@ def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
         # Unless bids, another version or a move have brought news, the plan knows the next facts without another query.
         if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:
             break
+    # The sweeps leave a Running deployment alone unless it has this mark.
+    if deployment.unreconciled != (seeking := bool(lacking(plan.expected))):
+        deployment.unreconciled = seeking
+        Deployment.objects.filter(pk=deployment.pk).update(unreconciled=seeking)
     return plan.expected

@@ -68,7 +68,7 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
             part_release(deployment, action.site, now)
         case actions.Enqueue():
             queue.enter(deployment, list(action.lines), most_s=action.most_s)
-        case actions.Explain() if not facts.launching and action.reason != facts.reason:
+        case actions.Explain() if not facts.launching and action.reason not in facts.reason:
             record(deployment, EventKind.RECOVERY, action.reason)
         case actions.OnUpdate():
             updates.turn(deployment, action, now)
@@ -117,13 +117,19 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
                 deployment, rows, replacing=not all(one.current for one in action.instances)
             )
             instances.give_addresses(deployment, rows)
+        case actions.CallUp():
+            rows.update(spare=False)
+            first = action.instances[0]
+            text = f"{action.reason}: the standby on {first.machine.name} takes over {first.node}"
+            record(deployment, EventKind.RECOVERY, text)
         case actions.Resume():
             instances.resume(deployment, rows, now)
         case actions.Stop():
             allocations_stop(rows, Desired.STOP, action.reason)
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
-            record(deployment, kind, f"{action.reason}: retiring {action.subject}"[:1000])
+            what = "the standby of " * action.instances[0].spare + action.subject
+            record(deployment, kind, f"{action.reason}: retiring {what}"[:1000])
             if isinstance(action, actions.Drop):
                 rows.update(current=False)
             allocations_stop(rows, Desired.RETIRE, action.reason)

@@ -37,9 +37,14 @@ from node.wake import NETWORK, node_queue, wake
 PREPARE_NETWORK = "workers.tasks.execute.prepare"
 
 
+def machine_of(node: Node) -> Machine:
+    """Return a node that bids as the engine sees it."""
+    return Machine(id=node.pk, name=node.name, site=node.site)
+
+
 def won_by(providers: Mapping[str, Node]) -> Won:
     """Return the end of a round in which each ensemble node got its node."""
-    return Won({name: Machine(id=one.pk, name=one.name, site=one.site) for name, one in providers.items()})
+    return Won({name: machine_of(one) for name, one in providers.items()})
 
 
 def pinned(ensemble: Ensemble, names: Sequence[str], homes: Mapping[str, Machine]) -> Ensemble:
@@ -52,7 +57,7 @@ def change_in(facts: Facts) -> Change:
     """Return which instances give way to new ones. What an update holds back stays."""
     going = (
         one.key
-        for one in facts.live
+        for one in facts.primaries.live
         if one.retired or (facts.outdated(one) and one.name not in facts.held_back)
     )
     return Change(frozenset(going), back=facts.update is not None and facts.update.back)
@@ -84,7 +89,14 @@ class Bidder:
     def ask(self, facts: Facts, action: AskForBids, now: datetime) -> Bidding:
         """Begin a round, or go on with the open one, and return how it stands."""
         deployment = self._deployment
-        ensemble = pinned(ensemble_in(deployment.version_id), action.names, action.machines)
+        ensemble = ensemble_in(deployment.version_id)
+        if facts.redundant and (
+            facts.move.by_notice if facts.move else not (facts.launching or facts.update)
+        ):
+            # With standbys, `peer` is only where an ensemble node begins.
+            free = {one.node: "" for one in facts.version.values() if one.standbys}
+            ensemble = narrowed(ensemble, action.names, free)
+        ensemble = pinned(ensemble, action.names, action.machines)
         if facts.move is not None:
             ensemble = moves.routed(ensemble, deployment.updates.get(pk=deployment.update_id or 0))
         answers: list[Bid] = []
@@ -127,7 +139,10 @@ class Bidder:
                     predecessors=replaced_by(deployment),
                 )
                 providers = {name: bid.node for name, bid in winners.items()}
-                rows = commit_placement(deployment, ensemble, providers, self._usage, change=change_in(facts))
+                change, spare = change_in(facts), bool(action.standby)
+                rows = commit_placement(
+                    deployment, ensemble, providers, self._usage, change=change, spare=spare
+                )
                 parts_open(deployment, remote, rows, now)
         except Refusal as refusal:
             lines = tuple(line(one, peer=deployment.orchestrator.name) for one in refusal.reasons)
@@ -168,15 +183,37 @@ class Bidder:
         if facts.queued:
             # Keep only the newest round of a queued deployment: there may be hundreds.
             deployment.bid_requests.filter(decided=True).delete()
+        if action.standby:
+            return self._open_for_standby(facts, action.standby, ensemble, now)
         if not facts.launching:
             # Ensemble nodes that are pinned to a site that is away must not delay the others.
             peers = Peer.objects.filter(did__in=rounds.refusers(deployment))
             away = {key for peer in peers for key in peer_keys(peer)}
             nodes = [name for name in nodes if ensemble.nodes[name].peer not in away] or nodes
+        return self._send(request_in(facts, deployment, ensemble, nodes), now, ahead)
+
+    def _open_for_standby(
+        self, facts: Facts, node: str, ensemble: Ensemble, now: datetime
+    ) -> tuple[BidRequest, list[Bid]]:
+        deployment = self._deployment
+        # It may ask for months, so only the rounds that have placed something stay.
+        in_vain = deployment.bid_requests.exclude(standby="").exclude(
+            round__in=deployment.instances.values("round")
+        )
+        in_vain.filter(decided=True).delete()
+        taken = {
+            one.machine.id for one in facts.instances if one.node == node and (one.live or not one.retired)
+        }
+        peers = Node.known.filter(pk__in=taken).values_list("peer_id", flat=True)
+        return self._send(Requested.of(ensemble, [node]).for_standby(peers), now, NOBODY_AHEAD, node)
+
+    def _send(
+        self, requested: Requested, now: datetime, ahead: Ahead, standby: str = ""
+    ) -> tuple[BidRequest, list[Bid]]:
+        deployment = self._deployment
         deployment.attempt += 1
         Deployment.objects.filter(pk=deployment.pk).update(attempt=deployment.attempt)
-        requested = request_in(facts, deployment, ensemble, nodes)
-        request, answers = rounds.round_open(deployment, requested, self._usage, now, ahead)
+        request, answers = rounds.round_open(deployment, requested, self._usage, now, ahead, standby=standby)
         if request.closed_at is None:
             wake(rounds.COLLECT, request.pk, queue=NETWORK)
         return request, answers

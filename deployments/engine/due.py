@@ -24,7 +24,7 @@ def under_way(node: Node, now: datetime) -> list[str]:
     own = Allocation.objects.filter(deployment=OuterRef("pk"))
     alive = own.exclude(status__in=states.ALLOCATION_TERMINAL)
     unfinished = Deployment.objects.filter(orchestrator=node, status__in=states.UNFINISHED)
-    calm = Q(desired=Desired.RUN, unreconciled=False) & Exists(alive)
+    calm = Q(desired=Desired.RUN, unreconciled=False) & Exists(alive) & ~Exists(alive.filter(spare=True))
     waiting = unfinished.exclude(calm & Q(status=states.RUNNING))
     if not NUMBERS.restore_provisioning_s:
         # While all instances only have to start, there is no other step before the deadline.

@@ -8,7 +8,7 @@ from datetime import datetime
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import plan
-from deployments.engine.facts import Facts, Instance, Move, Part, Update, Waiting
+from deployments.engine.facts import Facts, Instance, Move, Part, Unplaced, Update, Waiting
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, TransferState, written_off
@@ -19,6 +19,8 @@ def after(facts: Facts, action: plan.Action, now: datetime) -> Facts:
     match action:
         case plan.OnInstances():
             return _on_instances(facts, action, now)
+        case plan.AskForBids() if action.standby != facts.sought:
+            return replace(facts, sought=action.standby, bidding=None)  # an open round is for something else
         case plan.MarkLost():
             return _with_parts(facts, [replace(facts.parts[action.site], lost_at=now)])
         case plan.Release():
@@ -79,6 +81,8 @@ def _on_instances(facts: Facts, action: plan.OnInstances, now: datetime) -> Fact
     if isinstance(action, plan.Discard):
         left = tuple(one for one in facts.instances if one.key not in keys)
         return _wished(replace(facts, instances=left), action, now)
+    if isinstance(action, plan.CallUp):
+        facts = replace(facts, bidding=None if isinstance(facts.bidding, Unplaced) else facts.bidding)
     if isinstance(action, plan.SwitchOver):
         before = {one.key for new in action.instances if (one := facts.current.get(new.name))} - keys
     instances = tuple(
@@ -101,6 +105,8 @@ def _change(facts: Facts, one: Instance, action: plan.OnInstances) -> Instance:
             attempt = one.attempt if counted else max(one.attempt, facts.current.get(one.name, one).attempt)
             current = one.current or isinstance(action, plan.SwitchOver)
             return replace(one, desired=Desired.RUN, current=current, attempt=attempt)
+        case plan.CallUp():
+            return replace(one, spare=False)
         case plan.Start():
             return replace(one, begun=True, attempt=one.attempt + 1)
         case plan.Resume():

@@ -6,7 +6,7 @@ A *wish* (`desired`) says what should be, and a *fact* what a node has reported.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import cached_property
 from uuid import UUID
@@ -39,6 +39,7 @@ class Machine:
     lost_at: datetime | None = None
     offline: bool = False  # its worker has stopped on request
     reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
+    draining: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,6 +57,7 @@ class Instance:
     redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
     fenced: bool = False  # a node of this site ends it when it is cut off
     current: bool = True  # the allocation's id means this instance
+    spare: bool = False  # it belongs to a standby, and has not been called up
     in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
     gap: str = ""  # why
     notice: str = ""  # why it has to leave its machine soon
@@ -273,6 +275,7 @@ class Facts:
     predecessors: tuple[Predecessor, ...] = ()
     update: Update | None = None
     moved_at: datetime | None = None  # the end of the last move; only read if an instance has notice
+    covered: frozenset[str] = frozenset()  # in `primaries`: the ensemble nodes that have a standby
 
     status: Status = Status.PREPARING
     reason: str = ""
@@ -286,6 +289,7 @@ class Facts:
     round: int = 0
     asked_at: datetime | None = None  # of the last bid request
     bidding: Bidding = None
+    sought: str = ""  # the ensemble node for which the last round has sought a standby
     queue_wanted: bool = False
     queued: bool = False
     queue_until: datetime | None = None
@@ -300,6 +304,31 @@ class Facts:
     def launching(self) -> bool:
         """Whether it starts as a whole. Only then does it have a deadline, and fail with one of its instances."""
         return self.running_at is None and self.status is not Status.UPDATING
+
+    @cached_property
+    def redundant(self) -> bool:
+        """Whether the wanted version asks for standbys."""
+        return any(one.standbys for one in self.version.values())
+
+    @cached_property
+    def spares(self) -> tuple[Instance, ...]:
+        """The instances of the standbys."""
+        return tuple(one for one in self.instances if one.spare)
+
+    @property
+    def primaries(self) -> Facts:
+        """These facts without the standbys and their bids."""
+        return self._primaries if self.spares or self.sought else self
+
+    @cached_property
+    def _primaries(self) -> Facts:
+        return replace(
+            self,
+            instances=tuple(one for one in self.instances if not one.spare),
+            bidding=None if self.sought and self.bidding != Waiting() else self.bidding,
+            sought="",
+            covered=frozenset(one.node for one in self.spares if one.active and not self.away(one)),
+        )
 
     @cached_property
     def live(self) -> tuple[Instance, ...]:
@@ -329,7 +358,7 @@ class Facts:
         placed = {
             one.name
             for one in self.instances
-            if not one.retired and (one.desired is Desired.STOP or not self.outdated(one))
+            if not (one.retired or one.spare) and (one.desired is Desired.STOP or not self.outdated(one))
         }
         return tuple(name for name in self.version if name not in placed and name not in self.held_back)
 
@@ -413,6 +442,11 @@ class Facts:
     def confirmed(self, instance: Instance) -> bool:
         """Say whether the site of an instance knows its wish."""
         return not instance.site or self.parts[instance.site].observed_generation >= instance.generation
+
+    def away(self, instance: Instance) -> bool:
+        """Say whether the node or the site of an instance does not answer."""
+        machine = instance.machine
+        return bool(self.parts[machine.site].lost_at if machine.site else machine.lost_at or machine.offline)
 
     def whole(self, instance: Instance) -> bool:
         """Say whether an instance is on a site that cannot change a part."""

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from deployments.engine.facts import Facts, Instance, Part, Unplaced, Won
+from deployments.engine.facts import Facts, Instance, Machine, Part, Unplaced, Won
 from deployments.engine.plan import Action, AskForBids, Commit, names_of
 from deployments.engine.reconcile import reconcile
-from deployments.engine.rules import turns
+from deployments.engine.rules import standby, turns
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.wording import place_of
@@ -25,29 +25,44 @@ DECISIONS: Final = {
 
 
 def forecast(
-    facts: Facts, bids: Won | Unplaced, levels: Mapping[str, int], sites: Mapping[str, Part], now: datetime
+    facts: Facts,
+    bids: Won | Unplaced,
+    standbys: Mapping[str, Sequence[Machine]],
+    levels: Mapping[str, int],
+    sites: Mapping[str, Part],
+    now: datetime,
 ) -> Iterator[Action]:
     """Yield the actions of a launch with these bids, if every node then does what it is asked.
 
-    `levels` has the level of each allocation, and `sites` the parts that a commit would open.
+    `standbys` has the machines for those of each ensemble node, `levels` the level of each allocation, and `sites` the
+    parts that a commit would open.
     """
     for _ in range(STEPS_MAX):
         plan = reconcile(facts, now)
-        if not plan.actions and facts == _obeyed(facts):
+        if plan.empty and facts == _obeyed(facts):
             return
         yield from plan.actions
         facts = _obeyed(plan.expected)
         for action in plan.actions:
             if isinstance(action, AskForBids):
-                facts = replace(facts, round=facts.round + 1, bidding=bids)
+                answer = _for_standby(facts, action.standby, standbys) if action.standby else bids
+                facts = replace(facts, round=facts.round + 1, asked_at=now, bidding=answer)
             elif isinstance(action, Commit):
-                facts = replace(facts, instances=_held(facts, action, levels), parts=sites, bidding=None)
+                parts = {one.site: sites[one.site] for one in action.machines.values() if one.site}
+                instances = facts.instances + _held(facts, action, levels)
+                facts = replace(facts, instances=instances, parts={**parts, **facts.parts}, bidding=None)
+
+
+def _for_standby(facts: Facts, node: str, standbys: Mapping[str, Sequence[Machine]]) -> Won | Unplaced:
+    taken = {one.machine for one in facts.spares if one.node == node}
+    free = [one for one in standbys.get(node, ()) if one not in taken]
+    return Won({node: free[0]}) if free else Unplaced((node,), ())
 
 
 def _held(facts: Facts, commit: Commit, levels: Mapping[str, int]) -> tuple[Instance, ...]:
     return tuple(
         Instance(
-            key=name,
+            key=f"{name}~{facts.round}",
             name=name,
             node=(wanted := facts.version[name]).node,
             machine=commit.machines[wanted.node],
@@ -55,6 +70,8 @@ def _held(facts: Facts, commit: Commit, levels: Mapping[str, int]) -> tuple[Inst
             hash=wanted.hash,
             level=levels[name],
             desired=Desired.HOLD,
+            current=not commit.standby,
+            spare=bool(commit.standby),
         )
         for name in sorted(commit.names, key=levels.__getitem__)
     )
@@ -84,6 +101,7 @@ def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
     if facts.missing and facts.desired is Desired.RUN:
         why = f" ({facts.reason})" if facts.reason else ""
         yield f"a place for {', '.join(facts.nodes_of(facts.missing))}{why}"
+    yield from (f"a place for a standby of {node}" for node in standby.lacking(facts))
     yield from (f"the end of {one}" for one in facts.predecessors if one.stopping)
     for what, instances in grouped(facts.live, lambda one: _lacks(one) or _on_trial(facts, one, now)).items():
         if what:
@@ -94,9 +112,7 @@ def waits_for(facts: Facts, now: datetime) -> Iterator[str]:
         behind = part.state is not PartState.ENDED and part.observed_generation < part.generation
         if part.lost_at is None and (behind or awaited(part, now)):
             yield f"the answer of {part.name}" + (f" ({part.trouble})" if part.trouble else "")
-    yield from dict.fromkeys(
-        f"the return of {place_of(facts, one)}" for one in facts.live if _away(facts, one)
-    )
+    yield from dict.fromkeys(f"the return of {place_of(facts, one)}" for one in facts.live if facts.away(one))
 
 
 def _lacks(one: Instance) -> str:
@@ -114,15 +130,13 @@ def _lacks(one: Instance) -> str:
 
 def _on_trial(facts: Facts, one: Instance, now: datetime) -> str:
     """Return what an update awaits of an instance that is ready, with `{}` for its name; "" if nothing."""
-    if one.status is not AllocationStatus.RUNNING or one not in facts.on_trial:
+    if one.status is not AllocationStatus.RUNNING or one not in facts.primaries.on_trial:
         return ""
     policy = facts.policy(one.name)
     if not turns.passed(facts, one, now):
         return "the readiness of {}"
-    if any(other.new for other in facts.on_trial) and not turns.passed(facts, one, now, policy.delay_s):
+    if any(other.new for other in facts.primaries.on_trial) and not turns.passed(
+        facts, one, now, policy.delay_s
+    ):
         return "the end of the delay after {}"
     return "" if turns.passed(facts, one, now, policy.monitor_s) else "the end of the monitoring of {}"
-
-
-def _away(facts: Facts, one: Instance) -> bool:
-    return bool(facts.parts[one.site].lost_at if one.site else one.machine.lost_at or one.machine.offline)

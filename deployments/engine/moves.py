@@ -58,7 +58,7 @@ def _ways(deployment: Deployment, update: models.Update) -> dict[str, Way]:
     origins = Node.known.in_bulk(map(UUID, update.origins.values()))
     holders = {name: origins[UUID(key)] for name, key in update.origins.items()}
     ways = {name: Way(one, one, one) for name, one in holders.items()}
-    later = deployment.instances.filter(round__gt=update.round, ensemble_node__in=list(ways))
+    later = deployment.instances.filter(round__gt=update.round, ensemble_node__in=list(ways), spare=False)
     for row in later.select_related("node").defer("spec").order_by("round", "pk"):
         way = ways[row.ensemble_node]
         standing_by = row.desired in (Desired.HOLD, Desired.STANDBY) and row.status not in ALLOCATION_TERMINAL

@@ -49,10 +49,11 @@ MACHINE: Final = (
     "node__lost_at",
     "node__left_at",
     "node__vacate_by",
+    "node__draining_at",
     f"node__preferences__{GUEST_HOURS}",
 )
 COLUMNS: Final = (
-    "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current",
+    "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
     "in_way", "gap", "must_leave",
@@ -102,7 +103,7 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
     # An instance may go missing again within this step.
-    placing = facts.missing or facts.status is Status.UPDATING
+    placing = facts.missing or facts.status is Status.UPDATING or facts.redundant
     return _with_round(deployment, facts) if deployment.attempt and placing else facts
 
 
@@ -139,6 +140,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             redeploy=wanted is not None and wanted.redeploy,
             fenced=wanted is not None and wanted.fenced,
             current=row.current,
+            spare=row.spare,
             in_way=tuple(row.in_way),
             gap=row.gap,
             notice=row.must_leave,
@@ -162,7 +164,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
 
 
 def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: datetime) -> Machine:
-    name, site, lost_at, left_at, vacate_by, hours = columns
+    name, site, lost_at, left_at, vacate_by, draining_at, hours = columns
     if site:
         return Machine(id=key, name=name, site=site)
     if lost_at or left_at:
@@ -175,6 +177,7 @@ def _machine(deployment: Deployment, key: UUID, columns: Sequence[Any], now: dat
         lost_at=lost_at,
         offline=left_at is not None
         and key != host_node().pk,  # a host node that starts stops its instances itself
+        draining=draining_at is not None,
         reclaimed=(vacate_by is not None and vacate_by <= now)
         or (bool(hours) and not is_open(hours, now) and is_guest(hours, deployment.owner.did)),
     )
@@ -253,11 +256,12 @@ def predecessors_of(deployment: Deployment) -> tuple[Predecessor, ...]:
 
 def _with_round(deployment: Deployment, facts: Facts) -> Facts:
     """Return the facts with the time of the last bid request, and whether its round is open."""
-    last = (
-        deployment.bid_requests.order_by("-created_at").values_list("created_at", "round", "decided").first()
-    )
+    requests = deployment.bid_requests.order_by("-created_at")
+    last = requests.values_list("created_at", "round", "decided", "standby").first()
     if last is None:
         return facts
-    asked_at, number, decided = last
+    asked_at, number, decided, sought = last
     is_open_round = number == deployment.attempt and not decided
-    return replace(facts, asked_at=asked_at, bidding=facts.bidding or (Open() if is_open_round else None))
+    return replace(
+        facts, asked_at=asked_at, sought=sought, bidding=facts.bidding or (Open() if is_open_round else None)
+    )

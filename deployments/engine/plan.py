@@ -63,6 +63,12 @@ class SwitchOver(OnInstances):
     verb = "switch over to"
 
 
+class CallUp(OnInstances):
+    """Let spare instances be the new ones of their allocations."""
+
+    verb = "call up the standby of"
+
+
 class Start(OnInstances):
     """Ask for their first attempt on a node of this site."""
 
@@ -144,6 +150,7 @@ class OnAllocations(Action):
 
     names: tuple[str, ...]
     machines: Mapping[str, Machine]
+    standby: str = ""  # the ensemble node whose standby the instances are
 
     @property
     def subject(self) -> str:

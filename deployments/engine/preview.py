@@ -9,7 +9,7 @@ from django.db import transaction
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.rounds import changes_parts
-from deployments.engine.bidding import Bidder, won_by
+from deployments.engine.bidding import Bidder, machine_of, won_by
 from deployments.engine.facts import Facts, Part, Unplaced, Won
 from deployments.engine.forecast import forecast, waits_for
 from deployments.engine.observe import observe, predecessors_of
@@ -39,12 +39,14 @@ def launch_of(trial: Trial, now: datetime) -> list[PlannedAction]:
     bids: Won | Unplaced = won_by(trial.providers)
     if trial.missing:
         bids = Bidder(deployment).unplaced(facts, trial.ensemble, trial.missing, trial.lines, now)
+    standbys = {name: [machine_of(one.node) for one in found] for name, found in trial.standbys.items()}
+    nodes = [*trial.providers.values(), *(one.node for found in trial.standbys.values() for one in found)]
     names = SiteNames()
     sites = {
         site: Part(site=site, name=names.name(site), whole=not changes_parts(site), heard_at=now)
-        for site in {node.site for node in trial.providers.values()} - {""}
+        for site in {node.site for node in nodes} - {""}
     }
-    return _shown(forecast(facts, bids, levels(trial.ensemble), sites, now))
+    return _shown(forecast(facts, bids, standbys, levels(trial.ensemble), sites, now))
 
 
 def next_step_of(deployment: Deployment, now: datetime) -> NextStep:

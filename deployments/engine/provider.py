@@ -158,6 +158,10 @@ def _take_wishes(
             again.append(row)
         if wish and wish.leased != row.leased:
             leases.setdefault(wish.leased, []).append(row.pk)
+    if called := [
+        row.pk for key, row in rows.items() if row.spare and key in wishes and not wishes[key].spare
+    ]:
+        Allocation.objects.filter(pk__in=called).update(spare=False)
     for leased, keys in leases.items():
         Allocation.objects.filter(pk__in=keys).update(leased=leased)
     for desired in (one for one in reversed(ORDER) if one in changes):

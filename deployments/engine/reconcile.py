@@ -13,7 +13,17 @@ from typing import Final
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Plan
-from deployments.engine.rules import ending, losing, moving, parts, placing, retiring, starting, updating
+from deployments.engine.rules import (
+    ending,
+    losing,
+    moving,
+    parts,
+    placing,
+    retiring,
+    standby,
+    starting,
+    updating,
+)
 from deployments.engine.rules.status import with_status
 from deployments.rules.states import Desired
 
@@ -41,14 +51,17 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     starting.take_over,  # Its successor has run beside it, and is up.
     retiring.dropped,  # The new version does not have it, and works.
     retiring.left_behind,  # An ensemble node moves as a whole.
-    # Which instances are missing? This is the only way to a place. A node that is drained or lost does not bid.
-    starting.resume,
-    placing.place,
     # Which may run? A new instance holds room, stands by while another is in its way, and then runs.
+    starting.resume,
     moving.copy,
     starting.promote,
     starting.start,
     parts.lift_leases,
+    # Which instances are missing? This is the only way to a place. A node that is drained or lost does not bid.
+    standby.call_up,  # A standby has its place already.
+    standby.dismiss,
+    placing.place,
+    standby.place,  # When all else has its place.
     updating.conclude,
 )
 # A provider places nothing, and gets the wishes for its instances from the orchestrator.
@@ -65,6 +78,11 @@ WHILE_STOPPING: Final[tuple[Rule, ...]] = (
     ending.stop,  # Its owner, a drain with `--stop`, a limit or a failure ends the whole deployment. Nothing moves.
     ending.unconfirmed,  # It does not wait for a node that is lost, or for long for a site.
 )
+# These rules also see the spare instances of standbys.
+WITH_SPARES: Final[frozenset[Rule]] = frozenset(
+    {losing.silent_sites, losing.on_lost_machines, ending.give_back, parts.release}
+    | {standby.call_up, standby.dismiss, standby.place, *WHILE_STOPPING}
+)
 
 
 def reconcile(facts: Facts, now: datetime) -> Plan:
@@ -76,7 +94,7 @@ def reconcile(facts: Facts, now: datetime) -> Plan:
 
     def follow(rule: Rule) -> None:
         nonlocal draft
-        for action in list(rule(draft, now)):
+        for action in list(rule(draft if rule in WITH_SPARES else draft.primaries, now)):
             actions.append(action)
             draft = after(draft, action, now)
 

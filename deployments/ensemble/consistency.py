@@ -11,6 +11,7 @@ from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
 from deployments.ensemble.model import Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
+from deployments.ensemble.standby import data_warning, standby_name
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
 
 
@@ -153,8 +154,10 @@ def _one_front(ensemble: Ensemble, port: PortSpec, other: PortSpec) -> bool:
 
 
 def _standbys(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places: Places) -> None:
+    if warning := data_warning(ensemble, node):
+        report.warn(warning.path, places.mark("nodes", name, "redundancy"), warning.message, warning.hint)
     for number in range(1, node.redundancy + 1):
-        standby = f"{name}-standby-{number}"
+        standby = standby_name(name, number)
         if standby in ensemble.nodes:
             report.error(
                 join("nodes", standby),

@@ -22,7 +22,6 @@ _MEASURED: Final = "has no effect: the choice of a node does not depend on it"
 IDLE: Final[Mapping[str, str]] = {
     "contracts": "has no effect: contracts are only shown in the manifest",
     "subnet.join": "has no effect: the orchestrator does not join the private network",
-    "nodes.*.redundancy": "has no effect: no standby copies are started",
     "nodes.*.location.reject.*.asn": "has no effect: nodes do not publish their network",
     "nodes.*.location.reject.*.isp": "has no effect: nodes do not publish their network",
 } | {

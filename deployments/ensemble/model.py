@@ -39,6 +39,7 @@ EXTERNAL_VOLUMES = "external_volumes"
 START_FIRST, STOP_FIRST = "start-first", "stop-first"
 ORDERS = (START_FIRST, STOP_FIRST)
 # The answers to a new instance that does not get ready.
+REDEPLOY = "redeploy"
 ROLLBACK, PAUSE, CONTINUE = "rollback", "pause", "continue"
 FAILURE_ACTIONS = (ROLLBACK, PAUSE, CONTINUE)
 
@@ -311,6 +312,11 @@ class NodeSpec:
     peer: str = ""
     redundancy: int = 0
     failure_recovery: str = "stay_down"
+
+    @property
+    def redeploys(self) -> bool:
+        """Whether it goes on elsewhere when its machine is lost. It then has to end there by itself."""
+        return self.failure_recovery == REDEPLOY or self.redundancy > 0
 
     @cached_property
     def ports_by_allocation(self) -> Mapping[str, list[PortSpec]]:

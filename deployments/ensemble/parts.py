@@ -15,6 +15,7 @@ from deployments.ensemble.model import (
     IMAGE,
     KEEP,
     NONE,
+    REDEPLOY,
     RETRIES_MAX,
     AllocationSpec,
     Ensemble,
@@ -25,10 +26,18 @@ from deployments.ensemble.model import (
 def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with only these ensemble nodes and what belongs to them.
 
-    Pins, locations and edges are left out: they concern the placement, which is over.
+    Pins, locations, standbys and edges are left out: they concern the placement, which is over.
     """
     nodes = {
-        name: replace(spec, peer="", location=None) for name, spec in ensemble.nodes.items() if name in names
+        name: replace(
+            spec,
+            peer="",
+            location=None,
+            redundancy=0,
+            failure_recovery=REDEPLOY if spec.redeploys else spec.failure_recovery,
+        )
+        for name, spec in ensemble.nodes.items()
+        if name in names
     }
     kept = {item for spec in nodes.values() for item in spec.allocations}
     allocations = {name: spec for name, spec in ensemble.allocations.items() if name in kept}

@@ -24,6 +24,7 @@ from node.workers.claims import Leased
 
 # The attempt that runs has to end: for good, or for the next one.
 STOPPING = Q(desired__in=sorted(UNWANTED)) | Q(desired_attempt__gt=F("attempt"))
+SERVING_OR_SPARE = Q(current=True) | Q(spare=True, desired__in=[Desired.HOLD, Desired.STANDBY])
 # It is on its way from one attempt to the next.
 RESTARTING = Q(desired=Desired.RUN) & (Q(desired_attempt__gt=F("attempt")) | Q(restart_at__isnull=False))
 
@@ -75,6 +76,7 @@ class Allocation(Recorded, Leased):
     )
     replaces = models.ForeignKey("self", null=True, blank=True, on_delete=models.DO_NOTHING, related_name="+")
     current = models.BooleanField(default=True, help_text="The id of the allocation means this instance.")
+    spare = models.BooleanField(default=False, help_text="It belongs to a standby that has not taken over.")
     in_way = models.JSONField(
         default=list,
         blank=True,
@@ -308,6 +310,10 @@ class Allocation(Recorded, Leased):
             return f"to be stopped: {self.desired_why}" if self.desired_why else "to be stopped"
         if self.desired != Desired.STANDBY:
             return ""
+        if self.spare:
+            return (
+                f"{'prepared' if self.prepared_at else 'being prepared'} to take over if its primary is lost"
+            )
         if self.prepared_at:
             return "prepared; it starts when what it replaces has ended"
         return "being prepared, while what it replaces goes on"

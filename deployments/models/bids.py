@@ -29,6 +29,9 @@ class BidRequest(models.Model):
         max_length=160, blank=True, help_text="DID of the site that asks; empty: this one."
     )
     round = models.BigIntegerField(default=1, help_text="The request's Nonce.")
+    standby = models.CharField(
+        max_length=255, blank=True, help_text="The ensemble node for which it seeks a standby."
+    )
     request = models.JSONField(help_text="EnsembleBidRequest as it goes over the wire.")
     outdated = models.JSONField(
         default=dict,

@@ -26,7 +26,7 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.predecessors import outdated_at, predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
 from deployments.models import Deployment
@@ -55,8 +55,9 @@ from node.capability.rules.comparator import Compared
 from node.capability.rules.money import Money, Total
 from node.machine.rules.resources import sum_of
 from node.machine.services.capacity import Fitting
-from node.machine.services.ledger import Ahead, ledger
+from node.machine.services.ledger import NOBODY_AHEAD, Ahead, ledger
 from node.models import Node, Peer
+from node.pages.rules.formats import count
 from node.peers.selectors.names import SiteNames
 from node.peers.services.remote_nodes import node_name, peer_keys
 from node.peers.services.sending import ask, of_peer
@@ -176,6 +177,7 @@ class Trial:
     missing: tuple[str, ...]
     lines: list[Line]
     forbidden: str  # why its submission would be refused
+    standbys: Mapping[str, Sequence[Priced]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,8 +242,13 @@ def plan(
         reasons += lines + one_machine_reasons(config, missing, lines)
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
+    standbys = _standbys(config, providers if placement.complete else {}, usage, owner, own_site=own_site)
+    prices = [placed.price(name, key) for name, key in placement.providers.items()]
+    prices += [price_offered(one) for listed in standbys.values() for one in listed]
     return Plan(
-        trial=Trial(deployment, config, providers, missing, lines, "; ".join(one.message for one in refused)),
+        trial=Trial(
+            deployment, config, providers, missing, lines, "; ".join(one.message for one in refused), standbys
+        ),
         placeable=placement.complete and not refused,
         would_queue=not (placement.complete or refused)
         and queue.can_wait(deployment, config, missing, lines),
@@ -252,15 +259,46 @@ def plan(
             _need(name, item, config) for name, spec in config.nodes.items() for item in spec.allocations
         ],
         totals={"needed": sum_of(demand.parts).view()} | view,
-        price=Total.of(placed.price(name, key) for name, key in placement.providers.items())
-        if placement.complete
-        else Total(),
+        price=Total.of(prices) if placement.complete else Total(),
         warnings=apart_warnings(
             (key, nodes[key].name, item)
             for name, key in placement.providers.items()
             for item in config.nodes[name].allocations
-        ),
+        )
+        + [
+            _short(config.nodes[name], len(found))
+            for name, found in standbys.items()
+            if len(found) < config.nodes[name].redundancy
+        ],
     )
+
+
+def _standbys(
+    config: Ensemble,
+    providers: Mapping[str, Node],
+    usage: Mapping[str, Any] | None,
+    owner: Identity,
+    *,
+    own_site: bool,
+) -> dict[str, list[Priced]]:
+    """Return the bids that the standbys of each placed ensemble node would take."""
+    found = {}
+    for name, primary in providers.items():
+        if wanted := config.nodes[name].redundancy:
+            requested = Requested.of(config, [name]).for_standby([primary.peer_id])
+            priced, _ = previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=own_site)
+            bids = {one.node.peer_id: one for one in priced}
+            nodes = cheapest_first(config, priced).get(name, [])
+            nodes.sort(key=lambda one: bool(one.site) and one.site == primary.site)
+            found[name] = [bids[one.peer_id] for one in nodes[:wanted]]
+    return found
+
+
+def _short(spec: NodeSpec, found: int) -> Problem:
+    text = (
+        f"{spec.name} would have {found} of {count(spec.redundancy, 'standby')}, as no further machine bids"
+    )
+    return Problem(f"nodes.{spec.name}.redundancy", 0, 0, text, "it runs all the same, and keeps asking")
 
 
 class _Placed:

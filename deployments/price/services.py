@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -11,7 +12,9 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.rules.request import needed_by_node
 from deployments.ensemble.model import Ensemble
+from deployments.ensemble.standby import standby_name
 from deployments.models import Bid, Deployment, PriceLimit
+from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.plan.services import Plan, plan
 from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
@@ -144,14 +147,26 @@ def total_of(deployment: Deployment) -> Total:
 
 
 def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | None]:
-    """Return the price for an hour of each node of an ensemble that the deployment has placed, by its last bid."""
+    """Return the price for an hour of each node of an ensemble that the deployment has placed, and of its standbys."""
     won = Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON)
     rows = won.filter(ensemble_node__in=list(ensemble.nodes)).order_by("request__round")
-    last = {
-        name: terms
-        for name, *terms in rows.values_list("ensemble_node", "bid__Terms__Price", "bid__Terms__Rates")
-    }
-    return {name: price_in(ensemble, name, *terms) for name, terms in last.items()}
+    bids = list(
+        rows.values_list(
+            "ensemble_node", "request__round", "request__standby", "bid__Terms__Price", "bid__Terms__Rates"
+        )
+    )
+    placed = deployment.instances.filter(SERVING_OR_SPARE).values_list("ensemble_node", "round", "spare")
+    kinds = {(name, number): spare for name, number, spare in placed} if any(one[2] for one in bids) else {}
+    last, standbys = {}, Counter[str]()
+    # The last bid counts, unless a standby of an earlier round has taken over.
+    for name, number, sought, *terms in sorted(bids, key=lambda one: one[:2] in kinds):
+        if kinds.get((name, number)):
+            standbys[name] += 1
+            if standbys[name] <= ensemble.nodes[name].redundancy:
+                last[standby_name(name, standbys[name])] = (name, *terms)
+        elif not sought or (name, number) in kinds:
+            last[name] = (name, *terms)
+    return {name: price_in(ensemble, *terms) for name, terms in last.items()}
 
 
 def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any) -> Money | None:
@@ -160,3 +175,12 @@ def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any) -> Money |
         if rates:
             return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))
     return money_or_none(offered)
+
+
+def with_standbys(prices: Mapping[str, Money | None], ensemble: Ensemble) -> dict[str, Money | None]:
+    """Return the prices with those of the standbys that have no bid yet. Each counts as much as its primary."""
+    nodes = ensemble.nodes.values()
+    guessed = {
+        standby_name(one.name, n + 1): prices.get(one.name) for one in nodes for n in range(one.redundancy)
+    }
+    return guessed | dict(prices)

@@ -44,13 +44,14 @@ class Amounts:
 
     @classmethod
     def of(cls, demand: Demand) -> Self:
-        """Return the resources that one deployment needs."""
+        """Return the resources that one deployment needs, with its standbys."""
+        parts = (*demand.parts, *demand.spare)
         return cls(
             1,
-            sum(part.cpu_centicores for part in demand.parts),
-            sum(part.ram_bytes for part in demand.parts),
-            sum(part.disk_bytes for part in demand.parts),
-            sum(len(part.gpus) for part in demand.parts),
+            sum(part.cpu_centicores for part in parts),
+            sum(part.ram_bytes for part in parts),
+            sum(part.disk_bytes for part in parts),
+            sum(len(part.gpus) for part in parts),
         )
 
 

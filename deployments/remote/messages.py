@@ -152,6 +152,7 @@ class WantedInstance(Message):
         0, alias="DesiredAttempt", ge=0, lt=2**31, description="It starts again until then."
     )
     leased: bool = Field(True, alias="Leased", description="It ends when the job's lease is over.")
+    spare: bool = Field(False, alias="Spare", description="It is a standby, and may wait for any time.")
     current: bool = Field(
         True, alias="Current", description="False: it runs beside the one that it replaces."
     )

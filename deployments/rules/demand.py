@@ -21,7 +21,7 @@ class Demand:
     """The needs of a deployment on one node.
 
     `parts`: the resources of each allocation; `static`: named ports; `dynamic`: the number of other ports; `lasts_s`:
-    the seconds after which it has ended, None if nobody knows.
+    the seconds after which it has ended, None if nobody knows. `spare`: what its standbys need on other nodes.
     """
 
     parts: tuple[Resources, ...] = ()
@@ -29,6 +29,7 @@ class Demand:
     dynamic: int = 0
     executors: frozenset[str] = frozenset()
     lasts_s: float | None = None
+    spare: tuple[Resources, ...] = ()
 
     def items(self) -> list[LedgerItem]:
         """Return the parts as lines for the ledger; one line has all parts without GPUs, of which there may be many."""
@@ -41,7 +42,8 @@ class Demand:
         parts = [part.document() for part in self.parts]
         document = {"parts": parts, "static": sorted(self.static), "dynamic": self.dynamic}
         limit = {} if self.lasts_s is None else {LASTS: self.lasts_s}
-        return document | {"executors": sorted(self.executors)} | limit
+        spare = {"spare": [part.document() for part in self.spare]} if self.spare else {}
+        return document | {"executors": sorted(self.executors)} | limit | spare
 
     @classmethod
     def parse(cls, document: Mapping[str, Any]) -> Self:
@@ -52,6 +54,7 @@ class Demand:
             int(document.get("dynamic") or 0),
             frozenset(document.get("executors") or ()),
             document.get(LASTS),
+            tuple(Resources.parse(part) for part in document.get("spare") or ()),
         )
 
 

@@ -24,7 +24,6 @@ from deployments.ensemble.model import (
 from deployments.ensemble.parts import part_of
 from deployments.ensemble.secrets import LOGIN, VARIABLES
 
-REDEPLOY: Final = "redeploy"
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
 IN_PLACE: Final = frozenset({"depends_on", "ready_when", "copy_of", "update", "rollback"})
@@ -40,7 +39,8 @@ class Wanted:
     node: str
     hash: str
     redeploy: bool  # it gets another place when its machine is lost
-    pinned: bool
+    pinned: bool  # it runs only on its `peer`; with standbys that is just where it begins
+    standbys: int = 0
     place: tuple[str, LocationSpec | None] = ("", None)  # the `peer` and the `location` of its ensemble node
     public: bool = False  # it has public ports
     shared: bool = False  # it shares a network with another allocation
@@ -96,8 +96,9 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
             spec=ensemble.allocations[name],
             node=node.name,
             hash=_hash(ensemble, node, name),
-            redeploy=node.failure_recovery == REDEPLOY,
-            pinned=bool(node.peer),
+            redeploy=node.redeploys,
+            pinned=bool(node.peer) and not node.redundancy,
+            standbys=node.redundancy,
             place=(node.peer, node.location),
             public=name in node.ports_by_allocation,
             shared=name in sharing,
@@ -136,6 +137,7 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         node.name,
         # A move takes a running task along, and one that has completed must not run again for it.
         node.peer if spec.type == AllocationType.SERVICE else "",
+        node.redeploys,  # only a new instance gets a lease
         node.location and asdict(node.location),
         spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
         content_of(spec),

@@ -144,7 +144,7 @@ def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:
     if not names:
         return []
     rows = Allocation.objects.filter(owner=owner, status=Allocation.Status.PENDING, desired__in=states.WANTED)
-    mounted = rows.order_by("created_at").values_list("pk", "node", "spec__volume")
+    mounted = rows.filter(spare=False).order_by("created_at").values_list("pk", "node", "spec__volume")
     coming = {
         (node_id, one.src): key
         for key, node_id, listed in mounted
@@ -199,7 +199,7 @@ def _held(asked: Requested, places: Mapping[str, Place]) -> Requested:
 
 def _may_leave(deployment: Deployment, place: Place) -> bool:
     """Say whether `failure_recovery: redeploy` takes an ensemble node away: its node is lost, or has declined it."""
-    if place.spec.failure_recovery != "redeploy" or place.spec.peer or not place.copies:
+    if not place.spec.redeploys or place.spec.peer or not place.copies:
         return False
     home = place.home
     lost = deployment.parts.exclude(lost_at=None)

@@ -14,6 +14,7 @@ from deployments.engine.effects import after
 from deployments.engine.facts import Bidding, Facts, Instance, Predecessor, Waiting
 from deployments.engine.plan import Action, Plan, WriteOff
 from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.engine.rules.standby import lacking
 from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.states import Desired, Status
 
@@ -51,7 +52,10 @@ class Deployment:
     def add(self, instances: Iterable[Instance]) -> None:
         """Store new instances, which hold room."""
         known = {one.name for one in self.rows.instances}
-        new = (replace(one, desired=Desired.HOLD, current=one.name not in known) for one in instances)
+        new = (
+            replace(one, desired=Desired.HOLD, current=one.name not in known and not one.spare)
+            for one in instances
+        )
         self.store(
             instances=tuple(sorted((*self.rows.instances, *new), key=lambda one: (one.level, one.key)))
         )
@@ -141,6 +145,7 @@ class Deployment:
         if self.rows.ended:
             return math.inf
         calm = self.rows.status is Status.RUNNING and not any(node.lost_at for node in self.site.nodes)
+        calm = calm and not (lacking(self.rows) or any(one.live for one in self.rows.spares))
         return self.calm_until() if calm else 0.0
 
     def _sweep(self) -> None:

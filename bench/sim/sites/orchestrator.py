@@ -84,16 +84,23 @@ class Orchestrated(Deployment):
             previous, since = rows.version if rows.update.back else rows.update.other, rows.update.round
         self._closes_at = None
         self.store(version=version)
-        if rows.ended:
-            self.start(changed=True)
-            return
-        if rows.running_at is not None:
+        if any(one.begun for one in rows.instances) if rows.ended else rows.running_at is not None:
             patience_s, now = DEADLINE.total_seconds(), self.world.now
             times: dict[str, Any] = {"patience_s": patience_s, "changed_at": now}
             self.store(
-                update=Update(number=2, previous=1, other=previous, round=since, canary=canary, **times)
+                update=Update(
+                    number=2,
+                    previous=1,
+                    other=previous,
+                    round=since,
+                    canary=0 if rows.ended else canary,
+                    **times,
+                )
             )
-        self.advance(Waiting())
+        if rows.ended:
+            self.start(changed=True)
+        else:
+            self.advance(Waiting())
 
     def promote(self) -> None:
         """Let the update go on beyond its canaries."""
@@ -141,7 +148,7 @@ class Orchestrated(Deployment):
             elif isinstance(action, GoBack):
                 self._closes_at = None  # the bids are for another version
             elif isinstance(action, AskForBids):
-                bidding = self._ask(action)
+                bidding = self._ask(action, plan.facts.sought)
             elif isinstance(action, Commit):
                 bidding = self._commit(action)
         return bidding
@@ -162,11 +169,14 @@ class Orchestrated(Deployment):
         heard = (self.rows.parts[one.site].heard_at for one in self.rows.live if one.site)
         return min((seconds(at + SILENT) for at in heard), default=math.inf)
 
-    def _ask(self, action: AskForBids) -> Bidding:
+    def _ask(self, action: AskForBids, sought: str) -> Bidding:
         loop = self.world.loop
-        if self._closes_at is None:
-            self.store(round=self.rows.round + 1, asked_at=self.world.now)
-            takes_s, self._winners = self.world.bids(self, action.names, action.machines, self._refusers())
+        if self._closes_at is None or action.standby != sought:
+            self.store(round=self.rows.round + 1, asked_at=self.world.now, sought=action.standby)
+            without = self._refusers() | (
+                self._unfit_for_standby(action.standby) if action.standby else set()
+            )
+            takes_s, self._winners = self.world.bids(self, action.names, action.machines, without)
             self._closes_at = loop.now + takes_s
             loop.at(self._closes_at, self.wake)
         if self._closes_at > loop.now:
@@ -184,6 +194,12 @@ class Orchestrated(Deployment):
             if self.conversations[name].refused_at > lately
             or part.lost_at is not None
             or (part.whole and part.state is not PartState.ENDED)
+        }
+
+    def _unfit_for_standby(self, node: str) -> set[str]:
+        taken = (one for one in self.rows.instances if one.node == node and (one.live or not one.retired))
+        return {one.machine.name for one in taken} | {
+            name for name, one in self.world.sites.items() if one.whole
         }
 
     def _commit(self, action: Commit) -> Bidding:
@@ -209,6 +225,7 @@ class Orchestrated(Deployment):
             awaited_to_end=wanted.spec.ready_when == COMPLETED,
             redeploy=wanted.redeploy,
             fenced=wanted.fenced,
+            spare=bool(action.standby),
             desired=Desired.HOLD,
             leased=bool(machine.site),
             attempt=max((one.attempt for one in rows.instances if one.name == name), default=0),

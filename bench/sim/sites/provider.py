@@ -149,7 +149,7 @@ class Job(Deployment):
             elif wish and starts_again(one.desired, one.attempt, wish.desired, wish.desired_attempt):
                 again.append(one)
             if wish and not self.terms.whole:
-                self.change(one.key, leased=wish.leased)
+                self.change(one.key, leased=wish.leased, spare=one.spare and wish.spare)
         for desired in (one for one in reversed(ORDER) if one in changes):
             self.do(ACTIONS[desired]("its orchestrator asks for it", tuple(changes[desired])))
         serving = (one for one in self.rows.instances if one.key in wishes and wishes[one.key].current)

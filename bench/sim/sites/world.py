@@ -48,7 +48,9 @@ class Node:
         """Return what a site knows of it."""
         if site is not self.site:
             return Machine(id=self.id, name=self.name, site=self.site.name)
-        return Machine(id=self.id, name=self.name, lost_at=self.lost_at, reclaimed=self.reclaimed)
+        return Machine(
+            id=self.id, name=self.name, lost_at=self.lost_at, reclaimed=self.reclaimed, draining=self.drained
+        )
 
 
 @dataclass(eq=False)
@@ -126,7 +128,7 @@ class World:
     ) -> tuple[float, Mapping[str, Node]]:
         """Return how long a round for these allocations takes, and the winner of each ensemble node, or none at all.
 
-        An ensemble node in `homes` stays there. The sites `without` are not asked.
+        An ensemble node in `homes` stays there. The sites and nodes whose names are in `without` are not asked.
         """
         raise NotImplementedError
 

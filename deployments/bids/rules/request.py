@@ -45,6 +45,7 @@ SECRETS, KEYS = "secrets", "keys"
 BUILDS = "builds"
 RESULTS = "results"
 DOWNLOADS = "downloads"
+STANDBY = "standby"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
 LATER_FEATURES: Final = MappingProxyType(
@@ -67,7 +68,7 @@ LATER_FEATURES: Final = MappingProxyType(
         ),
         "0.2.0",
     )
-    | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0"}
+    | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
 )
 
 
@@ -198,6 +199,11 @@ class Requested:
             price_of(ensemble.metadata),
             lasts_s(ensemble),
         )
+
+    def for_standby(self, taken: Iterable[str]) -> Requested:
+        """Return the request for a standby, which goes to any node but those with these peer ids."""
+        nodes = (replace(one, peer="", later_features=one.later_features | {STANDBY}) for one in self.nodes)
+        return replace(self, nodes=tuple(nodes), excluded=self.excluded.union(taken))
 
     @property
     def later_features(self) -> frozenset[str]:

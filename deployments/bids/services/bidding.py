@@ -46,6 +46,12 @@ def demand_of(ensemble: Ensemble) -> Demand:
         sum(1 for port in ports if not port.public),
         frozenset(item.executor for item in ensemble.allocations.values()),
         lasts_s(ensemble),
+        tuple(
+            one
+            for spec in ensemble.nodes.values()
+            if spec.redundancy
+            for one in [needed_by_node(spec, ensemble)] * spec.redundancy
+        ),
     )
 
 

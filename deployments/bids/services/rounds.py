@@ -39,6 +39,7 @@ from node.peers.services.remote_nodes import node_learn, peer_keys
 
 REQUEST = "/dms/deployment/request"
 COLLECT = "workers.tasks.rounds.collect"
+EXCLUDED = "the ensemble excludes it"
 LOOKING = (states.PREPARING, states.UPDATING)
 
 
@@ -48,6 +49,8 @@ def round_open(
     usage: Mapping[str, Any] | None,
     now: datetime,
     ahead: Ahead = NOBODY_AHEAD,
+    *,
+    standby: str = "",
 ) -> tuple[BidRequest, list[Bid]]:
     """Store the bid request, with the answers of this site's nodes and the other sites to ask.
 
@@ -57,12 +60,15 @@ def round_open(
     """
     # Before the second round, no site can have refused or lost anything.
     without = refusers(deployment) if deployment.attempt > 1 else {}
-    asked, silent = sites_to_ask(requested, without)
+    asked, silent = sites_to_ask(requested, (_without_parts() if standby else {}) | without)
+    if standby:
+        silent = {did: why for did, why in silent.items() if why != EXCLUDED}  # it is there already
     others = asked or (silent and OUTSIDE.network is not None and host_up()) or _has_remote_edges(deployment)
     row = BidRequest.objects.create(
         deployment=deployment,
         ensemble_id=deployment.pk,
         round=deployment.attempt,
+        standby=standby,
         request=requested.document(deployment.pk, deployment.attempt),
         outdated=dict(requested.outdated),
         asked=asked,
@@ -163,7 +169,7 @@ def sites_to_ask(
         if "" not in pins and not pins & ids:
             continue
         if ids <= requested.excluded:
-            silent[peer.did] = "the ensemble excludes it"
+            silent[peer.did] = EXCLUDED
         elif peer.did in without:
             silent[peer.did] = without[peer.did]
         elif peer.greeted_at and (unknown := [one for one in later if not peer.reaches(LATER_FEATURES[one])]):
@@ -210,6 +216,13 @@ def changes_parts(site: str) -> bool:
     return site in allowed_at(PART, now_ns) or (
         site not in allowed_at(COMMIT, now_ns) and may_ask(PART, now_ns)
     )
+
+
+def _without_parts() -> dict[str, str]:
+    """Return the sites that prepare nothing, as their tokens name only the messages of earlier releases."""
+    now_ns = time.time_ns()
+    sites = set(allowed_at(COMMIT, now_ns)).difference(allowed_at(PART, now_ns))
+    return dict.fromkeys(sites, f"this site has no token that allows it to call {PART} there")
 
 
 def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
@@ -298,7 +311,7 @@ def round_begin(request_id: int, now: datetime) -> BidRequest | None:
     request = rows.select_related("deployment").first()
     if request is None or request.deployment is None:
         return None
-    if request.deployment.stopping or request.deployment.status not in LOOKING:
+    if request.deployment.stopping or not (request.standby or request.deployment.status in LOOKING):
         round_close(request, now)
         return None
     request.closes_at = now + timedelta(seconds=NUMBERS.bid_window_s)

@@ -70,22 +70,24 @@ def _homes(facts: Facts) -> dict[str, Machine]:
 
 
 def former_homes(facts: Facts) -> dict[str, Machine]:
-    """Return where the ensemble nodes ran that an update replaces as a whole. They try to keep their addresses."""
-    update, staying = facts.update, _homes(facts)
-    if update is None or update.anywhere:
+    """Return where the ensemble nodes ran that ask their machine first, to keep their addresses and volumes.
+
+    Those are the ones that an update replaces as a whole, and otherwise those with a standby to fall back on.
+    """
+    update, origins = facts.update, facts.move.origins if facts.move else {}
+    if update is None:
+        same, homes = set(facts.covered), {}
+    elif update.anywhere:
         return {}
-    origins = update.move.origins if update.move else {}
-    places = {wanted.node: wanted.place for wanted in update.other.values()}
-    same = {
-        one.node for one in facts.version.values() if not one.pinned and places.get(one.node) == one.place
-    }
+    else:
+        places = {wanted.node: wanted.place for wanted in update.other.values()}
+        free = (one for one in facts.version.values() if not (one.pinned or one.node in origins))
+        same = {one.node for one in free if places.get(one.node) == one.place}
+        homes = dict(origins) if update.back else {}
     last = sorted(facts.current.values(), key=lambda one: one.round)
-    homes = {one.node: one.machine for one in last if one.node in same and one.node not in origins}
-    return {
-        node: one
-        for node, one in (homes | dict(origins if update.back else {})).items()
-        if node not in staying
-    }
+    homes |= {one.node: one.machine for one in last if one.node in same}
+    staying = _homes(facts)
+    return {node: one for node, one in homes.items() if node not in staying}
 
 
 def _pause_over(facts: Facts, now: datetime) -> bool:
@@ -96,9 +98,13 @@ def _pause_over(facts: Facts, now: datetime) -> bool:
         at_once = facts.queue_wanted or facts.round < NUMBERS.rounds_unpaused
         return at_once or now >= facts.asked_at + timedelta(seconds=NUMBERS.round_pause_s)
     since = facts.update.changed_at if facts.update else facts.changed_at
-    if facts.status is not Status.UPDATING or facts.asked_at <= since:
+    return facts.status is not Status.UPDATING or waited(facts, since, now)
+
+
+def waited(facts: Facts, since: datetime, now: datetime) -> bool:
+    """Say whether the pause after a round is over. It grows from `since` on, as a machine may be away for hours."""
+    if facts.asked_at is None or facts.asked_at <= since:
         return True
-    # The pause grows with the time that it has waited, because a machine may be away for hours.
     tenth = min((now - since).total_seconds() / 10, NUMBERS.queue_ask_again_max_s)
     return now >= facts.asked_at + timedelta(seconds=max(NUMBERS.replace_pause_s, tenth))
 

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Won
 from deployments.engine.plan import names_of
-from deployments.engine.rules import wording
+from deployments.engine.rules import standby, wording
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.starting import committing
 from deployments.rules.failures import Cause
@@ -33,7 +33,7 @@ def with_status(facts: Facts, now: datetime) -> tuple[Facts, str]:
     if facts.desired is Desired.STOP:
         new = _stopping(facts, now)
     else:
-        new = _updating(facts) or _placing(facts) or _placed(facts, now)
+        new = _updating(facts.primaries) or _placing(facts.primaries) or _with_standbys(facts, now)
     expected = replace(
         facts,
         reason=facts.reason if new.reason is None else new.reason,
@@ -81,6 +81,8 @@ def _updating(facts: Facts) -> Standing | None:
 def _placing(facts: Facts) -> Standing | None:
     """Return the status while something lacks a place; None if everything has one."""
     held = [one for one in facts.live if one.desired is Desired.HOLD]
+    if not facts.launching:
+        held += (one for one in facts.live if one.new and facts.current.get(one.name, one).retired)
     unsure = committing(facts)
     if not (facts.missing or held or unsure):
         return None
@@ -90,13 +92,22 @@ def _placing(facts: Facts) -> Standing | None:
         return Standing(Status.UPDATING, f"placing {', '.join(nodes)} again")
     if facts.status is Status.PROVISIONING and not facts.missing:
         return None  # its instances have stood by, so it does not go back to Committing
-    if isinstance(facts.bidding, Won):
-        machines = {one.name for one in facts.bidding.machines.values()}
-    elif held or unsure:
-        machines = {one.machine.name for one in facts.live}
-    else:
+    won = facts.bidding.machines.values() if isinstance(facts.bidding, Won) else ()
+    if facts.status is Status.PROVISIONING or not (won or held or unsure):
         return Standing(Status.PREPARING, facts.reason or "asking for bids again")
+    machines = {one.name for one in won} or {one.machine.name for one in facts.live}
     return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", "", ())
+
+
+def _with_standbys(facts: Facts, now: datetime) -> Standing:
+    """Return the status once everything has a place. It does not end before its standbys, and says which it lacks."""
+    new = _placed(facts.primaries, now)
+    if new.status in TERMINAL and facts.live:
+        return Standing(Status.RUNNING if facts.status in TERMINAL else facts.status, "it stands by")
+    if new.status is not Status.RUNNING or new.started or not facts.redundant:
+        return new
+    short = wording.shortfall(standby.lacking(facts), facts.reasons)
+    return replace(new, reason="; ".join(filter(None, (new.reason, short))), reasons=None if short else ())
 
 
 def _placed(facts: Facts, now: datetime) -> Standing:

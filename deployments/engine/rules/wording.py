@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.engine.facts import Facts, Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
-from deployments.rules.reasons import Line, complete
+from deployments.rules.reasons import Line, complete, sentence
 from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState
+from node.pages.rules.formats import count
 
 MORE_TIME = "give it more time (--deadline)"
 
@@ -17,6 +18,27 @@ MORE_TIME = "give it more time (--deadline)"
 def reclaimed(machine: Machine) -> str:
     """Return why guests leave a machine."""
     return f"{machine.name} is for its owners now"
+
+
+def unwelcome(machine: Machine) -> str:
+    """Return why a machine keeps no standby, or ""."""
+    if machine.reclaimed:
+        return reclaimed(machine)
+    return f"{machine.name} is being drained" if machine.draining else ""
+
+
+def shortfall(lacking: Mapping[str, tuple[int, int]], lines: Sequence[Line]) -> str:
+    """Return which ensemble nodes lack standbys, with the first reason."""
+    short = ", ".join(
+        f"{node} has {has} of {count(needs, 'standby')}" for node, (has, needs) in lacking.items()
+    )
+    return f"{short}: {sentence(lines[0])}" if short and lines else short
+
+
+def no_other_machine(node: str) -> Line:
+    """Return the reason of a standby for which no machine is left to ask."""
+    hint = f"add a machine or join a site, or lower nodes.{node}.redundancy"
+    return complete({"subject": node, "check": "standby", "message": "no other machine bids", "hint": hint})
 
 
 def place_of(facts: Facts, instance: Instance) -> str:

@@ -60,7 +60,7 @@ MEMBERS: fragments.Schema = {
         "minimum": 0,
         "maximum": MAX_REDUNDANCY,
         "default": 0,
-        "description": "how many standby copies",
+        "description": "how many standbys are kept prepared on other machines",
     },
     "failure_recovery": fragments.one_of(NODE_RECOVERIES, "what the node's failure does", "stay_down"),
 }

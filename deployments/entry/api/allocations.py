@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import ClassVar
 
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 from django.db.models.fields.json import KT
 from django.http import HttpResponseBase
 from drf_spectacular.types import OpenApiTypes
@@ -33,6 +33,7 @@ from deployments.models import (
     AllocationSample,
     AllocationTombstone,
 )
+from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.selectors import (
     allocations_visible_to,
     demand_on,
@@ -86,7 +87,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
     )
     standing = serializers.CharField(
         read_only=True,
-        help_text="The status; `node lost` while its node is lost, `standby` while it waits to replace something.",
+        help_text="The status; `node lost` while its node is lost, `standby` while it waits to take over.",
     )
     awaits = serializers.CharField(
         read_only=True, help_text="The step that its wish still waits for, in words."
@@ -118,6 +119,7 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "id",
             "instance",
             "current",
+            "spare",
             "replaces",
             "version",
             "deployment_id",
@@ -202,12 +204,13 @@ class AllocationSampleSerializer(serializers.ModelSerializer[AllocationSample]):
 
 
 class AllocationListSerializer(serializers.Serializer[None]):
-    """The parameter of the list that is no filter."""
+    """The parameters of the list that choose the kind of instances."""
 
     replaced = serializers.BooleanField(
         default=False,
         help_text="Also list the instances that do not serve: replaced ones, and waiting successors.",
     )
+    standbys = serializers.BooleanField(default=False, help_text="Also list the instances of standbys.")
 
 
 @extend_schema_view(list=extend_schema(parameters=[AllocationListSerializer]))
@@ -249,7 +252,8 @@ class AllocationViewSet(Verbs, FilesMixin, viewsets.ReadOnlyModelViewSet[Allocat
             return rows
         asked = AllocationListSerializer(data=self.request.query_params)
         asked.is_valid(raise_exception=True)
-        rows = rows if asked.validated_data["replaced"] else rows.filter(current=True)
+        if not asked.validated_data["replaced"]:
+            rows = rows.filter(SERVING_OR_SPARE if asked.validated_data["standbys"] else Q(current=True))
         return rows.defer("spec", *under("node", NODE_DOCUMENTS), *under("deployment", DOCUMENTS))
 
     def get_object(self) -> Allocation:

@@ -35,7 +35,7 @@ def node_drain(
 
 
 def _with_services(node: Node) -> list[Deployment]:
-    here = Allocation.objects.filter(node=node, type=AllocationType.SERVICE)
+    here = Allocation.objects.filter(node=node, type=AllocationType.SERVICE, spare=False)
     ids = here.exclude(status__in=states.ALLOCATION_TERMINAL).values("deployment_id")
     return list(Deployment.objects.filter(pk__in=ids, status__in=states.UNFINISHED).order_by("created_at"))
 

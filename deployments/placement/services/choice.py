@@ -64,6 +64,7 @@ class Promises:
 
 
 OWN = Promises(1.0, 1.0)
+SAME_SITE = Reason("standby", "its site has the primary or another standby", "redundancy")
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,12 +96,15 @@ def round_decide(
     offered = [row for row in answers if row.verdict == Verdict.OFFERED]
     if not answers:
         offered = offered_in(request, now)
-    names, standing, priced, problem = _problem(request, ensemble, offered)
+    names, standing, priced, problem = _problem(request, ensemble, _other_sites_first(request, offered))
     placement = matched(problem)
     offers = {(offer.ensemble_node, offer.provider): offer for offer in problem.offers}
     whys = {(why.offer.ensemble_node, why.offer.provider): why for why in explained(problem, placement)}
     for row in offered:
         key = (row.ensemble_node, str(row.node_id))
+        if key not in offers:
+            row.verdict, row.why = Verdict.LOST, SAME_SITE.document()
+            continue
         row.cost, row.terms = offers[key].cost, dict(offers[key].terms)
         if (why := whys.get(key)) is not None:
             row.verdict = Verdict.WON if why.won else Verdict.LOST
@@ -120,6 +124,17 @@ def round_decide(
         {row.ensemble_node: row for row in offered if row.verdict == Verdict.WON},
         reasons,
     )
+
+
+def _other_sites_first(request: BidRequest, offered: list[Bid]) -> list[Bid]:
+    """Return the bids that count. A standby avoids the providers of its ensemble node: a site is lost as a whole."""
+    if not request.standby or request.deployment is None:
+        return offered
+    placed = request.deployment.instances.filter(ensemble_node=request.standby).exclude(
+        desired=Desired.RETIRE
+    )
+    sites = set(placed.values_list("node__site", flat=True)) - {""}
+    return [row for row in offered if row.node.site not in sites] or offered
 
 
 def offered_in(request: BidRequest, now: datetime) -> list[Bid]:

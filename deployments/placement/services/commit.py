@@ -37,11 +37,12 @@ def commit_placement(
     *,
     attempts: Mapping[str, int] = MappingProxyType({}),
     change: Change = NO_CHANGE,
+    spare: bool = False,
 ) -> list[Allocation]:
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
     `providers` has the node of each ensemble node, and `attempts` how often allocations were started on other sites.
-    Raise Refusal with every reason if one commit fails.
+    `spare`: they are a standby. Raise Refusal with every reason if one commit fails.
     """
     keys = _keys(deployment)
     wanted = wanted_in(deployment.version_id) if change.outdated else {}
@@ -64,7 +65,8 @@ def commit_placement(
                 deployment=deployment,
                 version_id=deployment.version_id,
                 round=deployment.attempt,
-                current=name not in keys.attempts,
+                current=name not in keys.attempts and not spare,
+                spare=spare,
                 desired=Desired.HOLD,
                 leased=bool(node.site or deployment.site),
                 # Lost attempts may have logs under their numbers, so the new ones continue the count.

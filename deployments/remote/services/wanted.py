@@ -94,6 +94,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
             desired_attempt=row.desired_attempt,
             leased=row.leased,
             current=row.current,
+            spare=row.spare,
         )
         for row in rows
     ]

@@ -94,7 +94,7 @@ def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
 @deployment_argument
 @click.option("--replaced", is_flag=True, help="Also show the instances that were replaced.")
 def show(session: Session, deployment: str, replaced: bool) -> None:
-    document = everything(session, meant(session, deployment), replaced=replaced)
+    document = everything(session, meant(session, deployment), replaced=replaced, standbys=True)
 
     def people(out: Output) -> None:
         ended = f" ({document['outcome']})" if document.get("outcome") else ""
@@ -148,10 +148,12 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     session.show(document, people)
 
 
-def everything(session: Session, deployment: str, *, replaced: bool = False) -> dict[str, Any]:
+def everything(
+    session: Session, deployment: str, *, replaced: bool = False, standbys: bool = False
+) -> dict[str, Any]:
     """Return a deployment with all its `allocations` (named `node.allocation`), `events` and `shares`."""
     document = session.deployment(deployment)
-    asked: dict[str, Any] = {"replaced": True} if replaced else {}
+    asked: dict[str, Any] = {"replaced": True} if replaced else {"standbys": True} if standbys else {}
     allocations = session.pages("/allocations/", deployment=document["id"], ordering="level", **asked)
     for item in allocations:
         item["name"] = f"{item['ensemble_node']}.{item['name']}"

@@ -25,11 +25,12 @@ from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Flaw, Node, Weather
 from deployments.engine.facts import Facts, Instance
+from deployments.engine.rules.standby import lacking
 from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Status, UpdateState
 from deployments.rules.versions import Wanted
-from tests.unit.deployments.engine.any_order import rules, updates
+from tests.unit.deployments.engine.any_order import rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
 
 # Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
@@ -67,6 +68,7 @@ class AnyOrder(RuleBasedStateMachine):
         staying=st.sets(st.sampled_from(sorted(set(NODES.values())))),
         pin=st.none() | WHICH,
         tight=st.sets(WHICH),
+        redundancy=st.dictionaries(st.sampled_from(["shop", "post"]), st.integers(1, 2)),
         more=st.sampled_from([("mail",), ("mail", "migrate"), COPIES]),
         weather=WEATHERS,
         pause_s=PAUSES,
@@ -78,12 +80,13 @@ class AnyOrder(RuleBasedStateMachine):
         staying: set[str],
         pin: int | None,
         tight: set[int],
+        redundancy: dict[str, int],
         more: tuple[str, ...],
         weather: Weather,
         pause_s: float,
     ) -> None:
         self.network, self.staying = Network(luck, whole=whole), staying
-        self.network.weather, self.quiet = weather, False
+        self.network.weather, self.quiet, self.redundancy = weather, False, redundancy
         self.images = self._seen = 0
         if pin is not None:
             self.network.pins["post"] = list(self.network.nodes.values())[pin]
@@ -256,6 +259,13 @@ class AnyOrder(RuleBasedStateMachine):
             self._each_step(check)
 
     @invariant()
+    def the_promises_of_standbys_hold(self) -> None:
+        for check in standbys.CHECKS:
+            self._each_step(check)
+        for deployment in self._settled():
+            standbys.standbys_are_as_many_as_can_be(self.network, deployment)
+
+    @invariant()
     def the_status_follows_the_arrows(self) -> None:
         self._each_step(rules.the_status_follows_the_arrows)
 
@@ -341,6 +351,7 @@ class AnyOrder(RuleBasedStateMachine):
                 pinned=NODES[name] in network.pins,
                 policy=policy,
                 migrates="migrate" in names,
+                standbys=self.redundancy.get(NODES[name], 0),
             )
             # An allocation keeps its hash when it gets another order.
             if not one.gap():
@@ -353,16 +364,16 @@ class AnyOrder(RuleBasedStateMachine):
 
 
 class AmidChanges(AnyOrder):
-    """Disturbs only a deployment that changes or has ended, which few examples would do by chance."""
+    """Disturbs only a deployment that changes, has standbys or has ended, which few examples would do by chance."""
 
     def may_disturb(self) -> bool:
         facts = self.deployment.rows
-        return facts.status is Status.UPDATING or facts.ended
+        return facts.status is Status.UPDATING or facts.ended or bool(facts.spares)
 
 
 def _calm(facts: Facts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
-    return facts.ended or paused or facts.status is Status.RUNNING
+    return facts.ended or paused or (facts.status is Status.RUNNING and not lacking(facts))
 
 
 def _tell(step: Step) -> None:

@@ -38,7 +38,8 @@ ACTED_ON = {
     "nodes.*.ports": ("deployments/placement/services/commit.py", "spec.ports"),
     "nodes.*.location": ("deployments/bids/services/bidding.py", "location_reasons"),
     "nodes.*.peer": ("deployments/bids/services/bidding.py", "asked.peer"),
-    "nodes.*.failure_recovery": ("deployments/rules/versions.py", "failure_recovery"),
+    "nodes.*.failure_recovery": ("deployments/rules/versions.py", "node.redeploys"),
+    "nodes.*.redundancy": ("deployments/rules/versions.py", "node.redundancy"),
     "allocations.*.type": ("deployments/allocation/services/lifecycle.py", "allocation.type"),
     "allocations.*.executor": ("workers/allocation/request.py", "allocation.executor"),
     "allocations.*.execution": ("workers/allocation/request.py", "spec.execution.params"),
@@ -106,7 +107,6 @@ def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
 @pytest.mark.parametrize(
     ("changes", "path"),
     [
-        ({"node": {"redundancy": 1}}, "nodes.here.redundancy"),
         ({"contracts": {"c": {"did": "did:key:z"}}}, "contracts"),
         ({"subnet": {"join": True}}, "subnet.join"),
         ({"allocation": {"keys": [{"type": "ssh", "file": "ssh-rsa A"}]}}, f"{A}.keys"),

@@ -29,6 +29,7 @@ def wanted(
     pinned: bool = False,
     policy: UpdateSpec | None = None,
     migrates: bool = False,
+    standbys: int = 0,
 ) -> Wanted:
     """Return one allocation of a version. `db` writes to a volume, and `web` depends on it and on `migrate`."""
     needs = {"migrate": ("db",), "web": ("db", "migrate") if migrates else ("db",)}
@@ -41,7 +42,14 @@ def wanted(
         copy_of="api" if name in COPIES else "",
         update=policy,
     )
-    return Wanted(spec=spec, node=NODES[name], hash=f"{name}:{image}", redeploy=redeploy, pinned=pinned)
+    return Wanted(
+        spec=spec,
+        node=NODES[name],
+        hash=f"{name}:{image}",
+        redeploy=redeploy or standbys > 0,
+        pinned=pinned and not standbys,
+        standbys=standbys,
+    )
 
 
 @dataclass(frozen=True)
@@ -101,7 +109,7 @@ class Network(World):
         able = [
             node
             for node in self.nodes.values()
-            if node.site.name not in without
+            if not {node.site.name, node.name} & set(without)
             and self.keeps_bid(deployment.rows.id, node, names)
             and (node.site is self.home or (node.site.reachable and self.home.reachable))
         ]
@@ -109,7 +117,13 @@ class Network(World):
             return ROUND_S, {}
         winners = {}
         for name in deployment.rows.nodes_of(tuple(names)):
-            only = self.nodes[homes[name].id] if name in homes else self.pins.get(name)
+            only = (
+                self.nodes[homes[name].id]
+                if name in homes
+                else None
+                if deployment.rows.sought
+                else self.pins.get(name)
+            )
             if not (bidders := [node for node in able if only in (None, node)]):
                 return ROUND_S, {}
             # Most work goes to other sites, where more can go wrong.

@@ -11,6 +11,7 @@ from bench.sim.sites.world import BEGIN, Flaw
 from deployments.engine.facts import Facts, Instance
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
+from deployments.engine.rules import standby
 from deployments.engine.rules.retiring import may_move
 from deployments.rules.failures import Cause
 from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status, UpdateState
@@ -55,9 +56,9 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
 
     for one in filter(unchanged, stopped_by(step)):
         assert has_cause(step, one) or not one.current, f"{one.key} has not changed, and is stopped"
-    staying = {one.name for one in expected.instances if unchanged(one) and not one.retired}
+    staying = {one.name for one in expected.primaries.instances if unchanged(one) and not one.retired}
     for action in step.plan.actions:
-        if isinstance(action, OnAllocations):
+        if isinstance(action, OnAllocations) and not action.standby:
             assert not staying.intersection(action.names), f"{action}: one of them has not changed"
 
 
@@ -102,8 +103,10 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
     hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
     if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
         return
-    plan = reconcile(facts, network.now)
-    assert plan.empty, f"{deployment} goes on: {list(map(str, plan.actions))}"
+    if not standby.lacking(facts):
+        plan = reconcile(facts, network.now)
+        assert plan.empty, f"{deployment} goes on: {list(map(str, plan.actions))}"
+    facts = facts.primaries
     assert facts.status in (Status.RUNNING, Status.COMPLETED, Status.FAILED), (
         f"{deployment} is {facts.status}"
     )
@@ -142,7 +145,7 @@ def the_status_follows_the_arrows(step: Step) -> None:
 
 def wanted_by(step: Step) -> Facts:
     """Return the facts before a step with the version that it wants, which is another one if it goes back."""
-    facts, expected = step.plan.facts, step.plan.expected
+    facts, expected = step.plan.facts.primaries, step.plan.expected
     return (
         facts
         if facts.version is expected.version

@@ -51,7 +51,9 @@ def dependencies_go_first(step: Step) -> None:
             needed = expected.current[name]
             if needed.desired is not Desired.STOP and not _lenient(facts, name):
                 assert not facts.outdated(needed), f"{one.key} runs before the new {name}"
-                assert needed.up or needed not in expected.on_trial, f"{one.key} runs before {name} is up"
+                assert needed.up or needed not in expected.primaries.on_trial, (
+                    f"{one.key} runs before {name} is up"
+                )
 
 
 def nothing_starts_before_its_dependencies(step: Step) -> None:
@@ -73,15 +75,16 @@ def a_completed_task_runs_again_only_if_it_has_changed(step: Step) -> None:
     for one in (one for one in done if not (facts.outdated(one) or one.retired or facts.whole(one))):
         assert not step.plan.expected.current[one.name].retired or one.resuming, f"{one.key} is retired"
         assert not any(
-            isinstance(each, OnAllocations) and one.name in each.names for each in step.plan.actions
+            isinstance(each, OnAllocations) and not each.standby and one.name in each.names
+            for each in step.plan.actions
         )
 
 
 def an_update_is_done_when_its_version_works(step: Step) -> None:
     if any(isinstance(one, Conclude) and one.state is UpdateState.DONE for one in step.plan.actions):
         facts = step.plan.expected
-        assert not any(facts.outdated(one) for one in facts.active), "the former version still runs"
-        for one in step.plan.facts.on_trial:
+        assert not any(facts.outdated(one) for one in facts.primaries.active), "the former version still runs"
+        for one in step.plan.facts.primaries.on_trial:
             now = facts.current[one.name]
             assert now.up or _lenient(step.plan.facts, one.name), f"{now.key} is not up"
 
