@@ -374,7 +374,7 @@ def allocation_view(allocation: Allocation) -> dict[str, Any]:
 
 def launched(of: str = "") -> Q:
     """Return the filter for `Deployment.launched`. `of` is the prefix that leads to the deployment."""
-    return Q(**{f"{of}status__in": (states.PROVISIONING, states.RUNNING), f"{of}running_at__isnull": False})
+    return Q(**{f"{of}status__in": states.LAUNCHED, f"{of}running_at__isnull": False})
 
 
 def warnings_of(deployment: Deployment) -> list[Problem]:

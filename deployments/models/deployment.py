@@ -235,9 +235,8 @@ class Deployment(Recorded):
 
     @property
     def launched(self) -> bool:
-        """Whether everything has started and has a place: it is Running, not up for the moment, or in an update."""
-        placed = self.status in (self.Status.PROVISIONING, self.Status.RUNNING)
-        return self.running_at is not None and (placed or self.update_id is not None)
+        """Whether everything has started once, and it goes on: Running, Updating, or not up for the moment."""
+        return self.running_at is not None and self.status in states.LAUNCHED
 
 
 class DeploymentEvent(models.Model):

@@ -8,9 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from django.db import transaction
-from django.db.models import Q
 
-from capabilities.key.rules.did import key_of
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
@@ -24,19 +22,10 @@ from deployments.transfer.moving import demand_movable, volumes_on
 from deployments.transfer.services import demand_possible
 from deployments.version.selectors import ensemble_in
 from deployments.version.services import version_next
-from node.models import Node, Peer, Volume
-from node.peers.services.remote_nodes import peer_keys
+from node.models import Node, Volume
+from node.peers.services.remote_nodes import machine_named
 
 NAMES_SHOWN = 20
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """A machine to move to. One of another site has no `node` before its first bid."""
-
-    name: str
-    peer_id: str
-    node: Node | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +34,7 @@ class Route:
 
     origins: Mapping[str, Node]
     volumes: Mapping[str, list[Volume]]
-    target: Target | None
+    target: Node | None
     ensemble: Ensemble  # with the target as the `peer` of what moves
     pinned: bool  # the wanted version ties some of them to their machine, so the move needs a new version
 
@@ -66,31 +55,13 @@ class Route:
         return [text for text, holds in found.items() if holds]
 
 
-def target_named(text: str) -> Target:
-    """Return the machine with this name or peer id, or the host node of the site with this name or DID."""
-    named = Q(name=text) | Q(peer_id=text)
-    if (
-        node := Node.known.filter(named, left_at=None).order_by("site", "created_at").first()
-        or Node.objects.filter(named).first()
-    ):
-        return Target(node.name, node.peer_id, node)
-    peers = list(Peer.objects.order_by("pk"))
-    for peer in peers:
-        if text in (peer.name, peer.did) or text in peer_keys(peer):
-            key = text if text in peer_keys(peer) else key_of(peer.did).peer_id()
-            return Target(peer.name or text, key, Node.known.filter(peer_id=key).first())
-    names = sorted({*Node.objects.values_list("name", flat=True), *(peer.name for peer in peers)} - {""})
-    hint = f"give one of: {', '.join(names[:NAMES_SHOWN])}"
-    raise Refusal("not_found", f"no machine or site is called {text[:200]!r}", status=404, hint=hint)
-
-
 def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Route:
     """Return the move of these ensemble nodes, or of all, to a machine; to any other if `to` is empty.
 
     Raise Refusal if it cannot work. Nothing moves if all are there already.
     """
     refuse_move(deployment)
-    ensemble, target = ensemble_in(deployment.version_id), target_named(to) if to else None
+    ensemble, target = ensemble_in(deployment.version_id), machine_named(to) if to else None
     if unknown := sorted(set(nodes) - ensemble.nodes.keys()):
         hint = f"its nodes are {', '.join(list(ensemble.nodes)[:NAMES_SHOWN])}"
         raise Refusal(
@@ -110,12 +81,12 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
     demand_movable(deployment, origins)
     volumes = volumes_on(deployment, origins)
     for volume in (one for listed in volumes.values() for one in listed):
-        if target and target.node:
-            demand_possible(volume, target.node)
+        if target:
+            demand_possible(volume, target)
     return Route(origins, volumes, target, _tied(ensemble, origins, target), pinned)
 
 
-def _tied(ensemble: Ensemble, names: Collection[str], target: Target | None) -> Ensemble:
+def _tied(ensemble: Ensemble, names: Collection[str], target: Node | None) -> Ensemble:
     tied = {name: replace(ensemble.nodes[name], peer=target.peer_id) for name in names} if target else {}
     return replace(ensemble, nodes={**ensemble.nodes, **tied})
 

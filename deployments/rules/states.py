@@ -115,6 +115,8 @@ ARROWS: Mapping[str, frozenset[str]] = MappingProxyType(
 UNFINISHED = frozenset(ARROWS) - TERMINAL
 # In these states an allocation may still lack a place.
 PLACING = frozenset({PREPARING, COMMITTING, UPDATING})
+# The states of a deployment that has run, and goes on.
+LAUNCHED = frozenset({PROVISIONING, RUNNING, UPDATING})
 # The states in which a deployment may have a reason.
 WITH_REASON = frozenset(ARROWS) - {COMPLETED}
 

@@ -118,11 +118,16 @@ def _placed(facts: Facts, now: datetime) -> Standing:
         if facts.status is Status.COMMITTING or _starting(facts, now):
             again = facts.status in TERMINAL
             status = Status.PROVISIONING if facts.launching else Status.UPDATING
-            return Standing(status, "starting again" if again else "provisioning")
+            leaving = ", ".join(str(one) for one in facts.live if one.retired and not one.current)
+            reason = (
+                f"waiting for the end of the former {leaving}" if leaving and not facts.launching else None
+            )
+            return Standing(status, "starting again" if again else "provisioning", reason)
         if facts.launching and restless:
             return Standing(Status.PROVISIONING, "provisioning", trouble, started=True)
         started = count(len(facts.current), "allocation")
-        return Standing(Status.RUNNING, f"{started} started", "", (), started=True)
+        news = f"{started} started" if facts.launching else "everything is up"
+        return Standing(Status.RUNNING, news, "", (), started=True)
     if not facts.live:
         return _ended(facts)
     if restless:

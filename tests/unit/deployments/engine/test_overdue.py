@@ -12,7 +12,7 @@ from deployments.ensemble.document import ensemble_of
 from deployments.models import Allocation
 from deployments.rules import states
 from deployments.services.stop import overdue_allocations, overdue_stop
-from tests.unit.deployments import world
+from tests.unit.deployments import updating, world
 
 
 @pytest.mark.django_db
@@ -33,6 +33,17 @@ def test_it_ends_after_its_time_and_not_before(kind: str, end: str) -> None:
     assert deployment_advance(deployment.pk) == end
     deployment.refresh_from_db()
     assert ("max_runtime" in deployment.reason) == (end == states.FAILED)
+
+
+@pytest.mark.django_db
+def test_a_paused_update_does_not_stop_the_clock() -> None:
+    node, limit = world.make_node(), {"max_runtime": "1h"}
+    deployment = world.submit(node, world.make_owner(), updating.tree(web=updating.service()) | limit)
+    updating.played(deployment)
+    updating.changed(deployment, updating.tree(web=updating.service(2)) | limit, canary=1)
+    updating.played(deployment)
+    assert deployment.status == states.UPDATING
+    assert overdue_stop(node, timezone.now() + timedelta(minutes=61)) == 1
 
 
 @pytest.mark.django_db

@@ -213,6 +213,17 @@ def test_a_volume_that_another_deployment_mounts_does_not_move(here: Node) -> No
         move(row)
 
 
+def test_a_move_may_follow_an_update_whose_old_instances_have_yet_to_end(here: Node) -> None:
+    row, there = running(here, tree(web=service())), another()
+    changed(row, tree(web=service(2)))
+    while deployment_advance(row.pk) and row.updates.get().state != "done":
+        worked(row)
+    row.refresh_from_db()
+    assert (row.status, row.reason) == ("Updating", "waiting for the end of the former here.web")
+    move(row)
+    assert places(row) == {"web": there}
+
+
 def test_an_unknown_machine_is_refused_with_the_known_ones(here: Node) -> None:
     row, _ = shop(here), another()
     with pytest.raises(Refusal) as refused:
