@@ -34,20 +34,23 @@ AUTH = "auth: {{htpasswd: {{realm: test, path: {folder}/htpasswd}}}}\n"
 
 
 class Registry:
-    """One registry process."""
+    """One registry process. With `netns` it listens on the loopback of a site of a test-bed."""
 
-    def __init__(self, folder: Path, *, auth: bool = False) -> None:
-        self.port = free_port()
+    def __init__(self, folder: Path, *, auth: bool = False, port: int = 0, netns: str = "") -> None:
+        self.port = port or free_port()
+        self._through = ["nsenter", f"--net=/run/netns/{netns}", "--"] if netns else []
         self.host = f"127.0.0.1:{self.port}"
         text = CONFIG + (AUTH if auth else "")
         (folder / "config.yml").write_text(text.format(folder=folder, port=self.port))
         (folder / "htpasswd").write_text(HTPASSWD)
-        command = [require("registry"), "serve", str(folder / "config.yml")]
+        command = [*self._through, require("registry"), "serve", str(folder / "config.yml")]
         with (folder / "log").open("wb") as log:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
         wait_for(self._answers, "the registry's answer")
 
     def _answers(self) -> bool:
+        if self._through:
+            return f":{self.port:04X} " in Path(f"/proc/{self.process.pid}/net/tcp").read_text()
         with suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
             return True
         return False
@@ -59,10 +62,10 @@ class Registry:
 
 
 @contextmanager
-def registry(folder: Path, *, auth: bool = False) -> Iterator[Registry]:
+def registry(folder: Path, *, auth: bool = False, port: int = 0, netns: str = "") -> Iterator[Registry]:
     """A registry for the time of a block."""
     folder.mkdir(parents=True, exist_ok=True)
-    made = Registry(folder, auth=auth)
+    made = Registry(folder, auth=auth, port=port, netns=netns)
     try:
         yield made
     finally:

@@ -245,7 +245,7 @@ def with_room(node: Node, work: Callable[[], Result]) -> Result:
         return _with_room(node, work)
     finally:
         if (stock := stock_of(node)) is not None and stock.has_news:
-            with suppress(ExecutorError):  # the next turn finds them
+            with suppress(ExecutorError, OSError):  # the next turn finds them
                 _record(node, stock)
 
 

@@ -37,6 +37,13 @@ def test_the_least_recently_used_goes_first_and_only_as_many_as_are_needed() -> 
     assert expendable(images, now=NOW, kept_s=2 * 86_400, lacking=0) == ["old"]
 
 
+def test_an_image_of_an_earlier_version_does_not_expire_and_gives_way_last() -> None:
+    images = [image("kept", PYTHON, days=9, kept=True), image("unused", NODE, days=1)]
+    assert expendable(images, now=NOW, kept_s=0, lacking=0) == ["unused"]
+    assert expendable(images, now=NOW, kept_s=1e9, lacking=30) == ["unused"]
+    assert expendable(images, now=NOW, kept_s=1e9, lacking=31) == ["unused", "kept"]
+
+
 def test_deleting_one_of_two_images_frees_only_what_it_does_not_share() -> None:
     images = [
         image("a", BASE, PYTHON, days=3),

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from capabilities.services import identity_for_user
-from deployments.outside import OUTSIDE
 from dmsweb.accounts.services import user_create
+from dmsweb.home import Home
 from node.outside import OUTSIDE as NODE
 from tests.unit.deployments import world
 from tests.unit.deployments.content.project import Project
-from workers.files.store import Store
 
 COMPOSE = """
 name: shop
@@ -33,10 +33,10 @@ volumes: {data: {}}
 
 
 @pytest.fixture
-def written(db: None, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Project:
+def written(db: None, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: Path) -> Project:
     """The project before it is deployed."""
     monkeypatch.setattr(NODE, "probe", None)
-    monkeypatch.setattr(OUTSIDE, "files", lambda did: Store.of(tmp_path / "home", did))
+    settings.DMS_HOME = Home(tmp_path / "home")
     made = Project(world.make_node(), identity_for_user(user_create("alice")), tmp_path / "shop")
     made.secret("DB_PASSWORD", "the first password")
     made.write(

@@ -10,7 +10,7 @@ from capabilities.rules.numbers import Numbers
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.changes import update_cancel
 from deployments.ensemble.members.container import bundles_of
-from deployments.files.services import files_in_use, files_kept
+from deployments.files.services import files_in_use, files_kept, store_of
 from deployments.image.kept import image_ran, image_to_run, images_kept_on, images_running
 from deployments.image.rules import Ran
 from deployments.models import Allocation, Secret
@@ -20,6 +20,7 @@ from deployments.version import selectors
 from tests.unit.deployments import world
 from tests.unit.deployments.content.conftest import COMPOSE
 from tests.unit.deployments.content.project import Project
+from workers.files import cleaning
 
 FIRST = Ran("sha256:first", ("registry.example.org/db:17@sha256:1",))
 
@@ -57,6 +58,22 @@ def test_the_files_of_the_last_versions_that_were_up_are_kept(
     assert project.apply()
     project.settle()
     assert not first < files_kept()
+
+
+@pytest.mark.parametrize("short", [False, True])
+def test_the_files_of_an_earlier_version_go_only_if_room_is_short(
+    project: Project, monkeypatch: pytest.MonkeyPatch, short: bool
+) -> None:
+    first = files(project)
+    project.write(config__web_conf="second")
+    assert project.apply()
+    project.settle()
+    numbers = Numbers(files_kept_s=-1.0, files_of_owner_max_bytes=100_000 if short else 1 << 30)
+    monkeypatch.setattr(cleaning, "NUMBERS", numbers)
+    monkeypatch.setattr(cleaning, "_due", 0.0)
+    cleaning.clean_if_due()
+    assert all(map(store_of(project.owner).has, files(project)))
+    assert all(map(store_of(project.owner).has, first)) != short
 
 
 def test_a_secret_is_in_use_until_the_update_that_drops_it_is_done(project: Project) -> None:
