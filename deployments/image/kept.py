@@ -11,7 +11,7 @@ from django.db.models import Q
 
 from deployments.allocation.services.kept import startable_deployments
 from deployments.ensemble.members.container import BUILD
-from deployments.image.rules import Ran, sources_of
+from deployments.image.rules import ALWAYS, Ran, sources_of
 from deployments.image.selectors import images_of
 from deployments.models import Allocation
 from deployments.rules.states import Desired
@@ -23,21 +23,18 @@ NAMED = "spec__execution__params__image"
 
 
 def image_to_run(instance: Allocation) -> Ran:
-    """Return the image that an instance has to run; nothing if its name decides, as it does without any update.
+    """Return the image that an instance has to run; nothing if its name decides, as for the first of a revision.
 
     A built image needs none of this, because its name is that of its content.
     """
     spec, deployment = instance.workload, instance.deployment
-    first = instance.round <= 1 and instance.version_id == deployment.version_id and deployment.attempt <= 1
-    if (
-        first
-        or spec.executor != "docker"
-        or BUILD in spec.execution.params
-        or deployment.versions.count() < 2
-    ):
+    params = spec.execution.params
+    if deployment.attempt <= 1 or spec.executor != "docker" or BUILD in params:
         return Ran()
+    if params.get("pull_policy") == ALWAYS and deployment.versions.count() < 2:
+        return Ran()  # there is nothing to go back to
     rows = deployment.instances.filter(Q(name=spec.service) | Q(spec__copy_of=spec.service))
-    own = rows.filter(**{NAMED: spec.execution.params.get("image")})
+    own = rows.filter(**{NAMED: params.get("image")})
     own = own.filter(spec__revision=spec.revision) if spec.revision else own.exclude(spec__has_key="revision")
     # What another site reports is no reason to run an image here.
     ran = own.filter(round__lt=instance.round, node__site="", started_at__isnull=False).exclude(image="")

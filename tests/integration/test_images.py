@@ -15,6 +15,7 @@ from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import volume_measured, volume_mounted
 from tests.integration.docker_registry import Registry, push, registry
+from tests.integration.docker_rig import Rig
 from tests.unit.deployments import world
 from workers.image import cleaning
 
@@ -164,3 +165,12 @@ def test_a_request_to_delete_an_image_waits_for_the_container_of_a_deleted_deplo
         container.remove()
     cleaning.turn(node)
     assert not there(docker_client, row)
+
+
+def test_an_image_that_a_start_has_pulled_counts_at_once(
+    node: Node, store: Registry, docker_client: DockerClient, rig: Rig
+) -> None:
+    push(docker_client, reference := f"{store.host}/fresh:1", size=SIZE)
+    stock = cleaning.stock_of(node)
+    cleaning.with_room(node, lambda: stock.pull(rig.request(params={"image": reference})))
+    assert Image.objects.get(node=node, label=reference).counted_bytes == SIZE

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,7 @@ volumes: {data: {}}
 def written(db: None, monkeypatch: pytest.MonkeyPatch, settings: Any, tmp_path: Path) -> Project:
     """The project before it is deployed."""
     monkeypatch.setattr(NODE, "probe", None)
+    shutil.copytree(settings.DMS_HOME.root / "secrets", tmp_path / "home" / "secrets")
     settings.DMS_HOME = Home(tmp_path / "home")
     made = Project(world.make_node(), identity_for_user(user_create("alice")), tmp_path / "shop")
     made.secret("DB_PASSWORD", "the first password")
