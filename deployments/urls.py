@@ -7,6 +7,7 @@ from django.urls import path
 from deployments import views
 from deployments.allocation import views as allocation_views
 from deployments.browse import views as browse_views
+from deployments.pages.change import views as change_views
 from deployments.template.views import template_add, template_fill
 
 urlpatterns = [
@@ -18,6 +19,10 @@ urlpatterns = [
     path("<str:pk>/", views.deployment_detail, name="deployment"),
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
+    path("<str:pk>/change/", change_views.deployment_change, name="deployment-change"),
+    path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),
+    path("<str:pk>/versions/", change_views.deployment_versions, name="deployment-versions"),
+    path("<str:pk>/rollback/<int:number>/", change_views.deployment_rollback, name="deployment-rollback"),
     path("<str:pk>/delete/", views.deployment_delete, name="deployment-delete"),
     path("<str:pk>/allocation/", views.deployment_allocation, name="deployment-allocation"),
     path("<str:pk>/start/", views.deployment_start, name="deployment-start"),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect, JsonResponse
@@ -12,7 +10,6 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.models import Identity
-from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from deployments.allocation.views import STATS, figures
@@ -22,6 +19,7 @@ from deployments.ensemble.secrets import secrets_of
 from deployments.models import Deployment
 from deployments.open.selectors import publications_of
 from deployments.pages.detail import deployment_page
+from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
 from deployments.pages.listing import ORCHESTRATED, SHOWN_STATES, listing
 from deployments.price.services import price_here
@@ -33,12 +31,10 @@ from deployments.services.succession import succession_of
 from deployments.sharing.selectors import colleagues, parties
 from deployments.sharing.teams import own_teams
 from deployments.template.views import beginning, form_of, values_in
-from deployments.translate import Translation, services_of, translate
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
 from node.machine.selectors import WINDOWS
-from node.machine.services.ports import lowest_port
 from node.pages.requests import demand, invoke, refusals_told
 from node.selectors import SEES_PEERS
 
@@ -53,7 +49,6 @@ ALLOCATION_ACTS = {"restart": "restarted", "stop": "stopped"}
 DELETE = "/dms/node/deployment/delete"
 LEAVE = "/dms/node/deployment/share/leave"
 SHARE = "/dms/node/deployment/share"
-PROJECT_MAX = 60
 COLUMNS = (("name", "Deployment"), ("status", "State"), ("owner", "Owner"))
 
 
@@ -229,9 +224,13 @@ def deployment_new(request: HttpRequest) -> HttpResponse:
 def deployment_check(request: HttpRequest) -> JsonResponse:
     """Return the errors and warnings for the text in the editor, with their lines, without deploying it."""
     source = request.POST.get("source", "")
-    done = _translated(source)
+    done = translated(source)
     if done is None:
         parsed = parse(source)
+        if (
+            "base" in request.POST
+        ):  # a next version has the secrets of its owner, and its review has the price
+            return JsonResponse(parsed.document())
         more = {
             "form": values_in(request.POST.get("template", ""), source),
             "price": "" if parsed.faults else price_here(identity_of(request), source),
@@ -258,35 +257,12 @@ def _secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[str, obj
 def _deploy(request: HttpRequest) -> HttpResponse:
     source = request.POST.get("source", "")
     try:
-        answer = invoke(request, NEW, _asked(request, _converted(source)))
+        answer = invoke(request, NEW, _asked(request, converted(source)))
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return _editor(request, source, question=refusal.detail)
         return _editor(request, source, refusal)
     return HttpResponseRedirect(f"/deployments/{answer['EnsembleID']}/")
-
-
-def _translated(source: str) -> Translation | None:
-    """Translate the text if it is a compose file; None for other text.
-
-    The text has no folder to name the project, so its services do. Without a project, the volume `data` of one
-    application would also be that of another.
-    """
-    services = services_of(source)
-    if services is None:
-        return None
-    numbers = replace(NUMBERS, port_own_from=lowest_port())
-    return translate(source, project="-".join(services)[:PROJECT_MAX], numbers=numbers)
-
-
-def _converted(source: str) -> str:
-    """Return the ensemble for a compose file, and other text as it is. Raises Refusal if the file is invalid."""
-    done = _translated(source)
-    if done is None:
-        return source
-    if done.text is None:
-        raise Refusal("invalid_ensemble", "the compose file cannot be converted", hint="see its errors")
-    return done.text
 
 
 def _asked(request: HttpRequest, source: str) -> dict[str, object]:
@@ -304,7 +280,7 @@ def _asked(request: HttpRequest, source: str) -> dict[str, object]:
 def _plan(request: HttpRequest) -> HttpResponse:
     source = request.POST.get("source", "")
     try:
-        answer = invoke(request, PLAN, _asked(request, _converted(source)))
+        answer = invoke(request, PLAN, _asked(request, converted(source)))
     except Refusal as refusal:
         return _editor(request, source, refusal)
     amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]
@@ -332,17 +308,10 @@ def _editor(
         "examples": examples(),
         "keywords": keywords(),
         "refusal": refusal,
-        "problems": _problems(source, refusal) if refusal else [],
+        "problems": problems_of(source, refusal) if refusal else [],
         "may_deploy": invocation.may(identity_of(request), NEW),
         "teams": own_teams(identity_of(request), NEW),
         "team": request.POST.get("team", ""),
         **form_of(request.POST.get("template") or request.GET.get("template", ""), source),
     } | more
     return render(request, "deployments/new.html", context, status=refusal.status if refusal else 200)
-
-
-def _problems(source: str, refusal: Refusal) -> list[dict[str, str | int]]:
-    """Return the errors of the text, with their lines, or the refusal's reasons if the text has no errors."""
-    errors = (_translated(source) or parse(source)).errors
-    found = [error.document() for error in errors]
-    return found or [dict(reason.document()) for reason in refusal.reasons]

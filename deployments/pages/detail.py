@@ -5,8 +5,11 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any
 
+from django.db.models import F, Q, QuerySet
+from django.db.models.fields.json import KT
 from django.utils import timezone
 
 from deployments.allocation.rules.health import ready
@@ -15,6 +18,7 @@ from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
 from deployments.open.probes import PROBES
 from deployments.open.routes import service_of
+from deployments.pages.change.progress import Progress, progress_of
 from deployments.pages.rules.progress import Line, Step, steps, timeline
 from deployments.pages.sites import (
     Bids,
@@ -46,7 +50,7 @@ WEB_PAGES_SHOWN = 3
 LAUNCH = (states.PREPARING, states.COMMITTING, states.PROVISIONING)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class DeploymentPage:
     """The data on the page of one deployment."""
 
@@ -70,6 +74,7 @@ class DeploymentPage:
     events_total: int
     detail: str
     manifest: dict[str, Any]
+    update: Progress | None = None
     queue: Place | None = None
     notices: Sequence[str] = ()
     warnings: Sequence[Problem] = ()
@@ -90,6 +95,12 @@ class DeploymentPage:
             for port in self.web_ports.get(a.pk, ()):
                 first.setdefault((service_of(a), port), (f"{a.ensemble_node}.{service_of(a)}", port))
         return list(first.values())[:WEB_PAGES_SHOWN]
+
+    @cached_property
+    def instances(self) -> list[Allocation]:
+        """The instances that serve, each followed by those that wait to take its place."""
+        place = {row.name: number for number, row in enumerate(self.allocations)}
+        return sorted([*self.allocations, *self.successors], key=lambda row: place.get(row.name, len(place)))
 
     @property
     def more_replaced(self) -> bool:
@@ -168,13 +179,17 @@ def deployment_page(
 
     `kind` limits the timeline to events of that kind. `asked` selects the bids, as in `bids_of`.
     """
-    rows = deployment.allocations.select_related("node").annotate(kept_bytes=kept_size())
-    allocations: list[Allocation] = list(rows.defer("spec")[:ALLOCATIONS_SHOWN])
+    rows = _listed(deployment.allocations.annotate(kept_bytes=kept_size()))
+    allocations: list[Allocation] = list(rows[:ALLOCATIONS_SHOWN])
     total = len(allocations)
     if total == ALLOCATIONS_SHOWN:
         total = deployment.allocations.count()
-    others = deployment.instances.filter(current=False).select_related("node").defer("spec")
-    aside = list(others.order_by("-round", "pk")[:REPLACED_SHOWN])
+    others = _listed(deployment.instances.filter(current=False))
+    aside = list(
+        others.alias(retired=Q(desired=states.Desired.RETIRE)).order_by("retired", "-round", "pk")[
+            :REPLACED_SHOWN
+        ]
+    )
     events = list(deployment.events.select_related("allocation").order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
     events_total = len(events) if len(events) < EVENTS_SHOWN else deployment.events.count()
     names = SiteNames()
@@ -210,6 +225,7 @@ def deployment_page(
         events_total=events_total,
         detail=f"{running} of {total}" if deployment.status == states.PROVISIONING and total > 1 else "",
         manifest=manifest_of(deployment),
+        update=None if deployment.site else progress_of(deployment, [*allocations, *aside]),
         queue=standing([deployment]).get(deployment.pk),
         web_ports=PROBES.http_ports(allocations),
         results=_results(events),
@@ -217,6 +233,12 @@ def deployment_page(
         notices=[event.text for event in events if event.data.get("in_vain")],
         warnings=warnings_of(deployment),
     )
+
+
+def _listed(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
+    """Add to instances what the table shows of their documents."""
+    more = rows.annotate(copy_of=KT("spec__copy_of"), version_number=F("version__number"))
+    return more.select_related("node").defer("spec")
 
 
 def _results(events: Iterable[DeploymentEvent]) -> dict[str, str]:

@@ -17,11 +17,11 @@ from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.limits import shell_words
+from deployments.ensemble.text.editing import json_of
 from deployments.ensemble.text.placeholders import escape, held, unescape
 from deployments.formats.entries import is_digest
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
-UNSEEN: Final = re.compile("[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]")
 RESOURCES: Final = "resources"
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
@@ -265,10 +265,9 @@ def _lines(text: str) -> list[str]:
 
 
 def _json(value: str | list[str]) -> str:
-    """Return JSON in which placeholders, and characters that YAML takes for a line end or refuses, are escaped."""
+    """Return JSON in which placeholders are escaped."""
     literal = escape(held(value)) if isinstance(value, str) else [escape(held(word)) for word in value]
-    text = json.dumps(literal, ensure_ascii=False)
-    return UNSEEN.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+    return json_of(literal)
 
 
 def _number(one: Field, value: str) -> float:

@@ -14,6 +14,7 @@ from django.template.loader import render_to_string
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
+from node.actors.rules.message import Message
 from node.models import Node
 from node.pages.panel import within
 
@@ -22,7 +23,14 @@ def invoke(
     request: HttpRequest, path: str, payload: dict[str, Any], *, node: Node | None = None
 ) -> dict[str, Any]:
     """Invoke a behavior as the person, and return its response. Raise Refusal when a check fails."""
-    answer = invocation.invoke(
+    return response_of(request, path, payload, node=node).wire()
+
+
+def response_of(
+    request: HttpRequest, path: str, payload: dict[str, Any], *, node: Node | None = None
+) -> Message:
+    """Invoke a behavior as `invoke` does, and return its response as an object."""
+    return invocation.invoke(
         identity=identity_of(request),
         path=path,
         payload=payload,
@@ -30,7 +38,6 @@ def invoke(
         remote_addr=address_of(request),
         node=node,
     )
-    return answer.wire()
 
 
 def done_told(request: HttpRequest, done: str, answer: Mapping[str, Any]) -> None:

@@ -82,7 +82,7 @@ function paint(answer) {
   list.replaceChildren(...entries);
   const count = answer.errors.length;
   const price = document.getElementById("price");
-  price.textContent = answer.price ? `Price here: ${answer.price}` : "";
+  if (price) price.textContent = answer.price ? `Price here: ${answer.price}` : "";
   if (count) show(`${count} problem${count > 1 ? "s" : ""}`, "red");
   else show("valid", "green");
 }

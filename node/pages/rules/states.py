@@ -49,6 +49,7 @@ _LOOKS: dict[tuple[str, str, bool], tuple[str, ...]] = {
         "up",
         "used",
         "in force",
+        "done",
     ),
     ("alert-triangle", "orange", False): (
         "restarting",
@@ -58,7 +59,14 @@ _LOOKS: dict[tuple[str, str, bool], tuple[str, ...]] = {
         "unconfirmed",
         "ending",
         "ends soon",
+        "replaced, with a gap",
     ),
+    ("player-pause", "orange", False): ("paused",),
+    ("refresh", "blue", False): ("changed",),
+    ("plus", "green", False): ("new",),
+    ("minus", "red", False): ("removed",),
+    ("check", "grey", False): ("stays",),
+    ("edit", "grey", False): ("draft",),
     ("circle-x", "red", False): (
         "failed",
         "node lost",

@@ -149,7 +149,7 @@ TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/sa
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ deployments/<str:pk>/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ POST:deployments/<str:pk>/leave/
 TEAM_V: deployments/<str:owner>/<str:name>/
-TEAM_V: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
+TEAM_V: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
 TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
 V: open/<str:name>/
 EVERYBODY: tls/allowed
@@ -217,6 +217,8 @@ A: POST:deployments/<str:pk>/share/ POST:nodes/invite/ POST:peers/end/ POST:peer
 A: POST:deployments/templates/
 A: POST:nodes/<uuid:pk>/ POST:peers/invite/ POST:peers/join/ POST:people/do/
 TEAM_D: POST:deployments/<str:pk>/allocation/ POST:deployments/<str:pk>/delete/
+TEAM_D: deployments/<str:pk>/change/ POST:deployments/<str:pk>/change/ POST:deployments/<str:pk>/update/
+TEAM_D: deployments/<str:pk>/rollback/<int:number>/ POST:deployments/<str:pk>/rollback/<int:number>/
 TEAM_D: POST:deployments/<str:pk>/shutdown/ POST:deployments/<str:pk>/start/
 """)
 SOCKETS = _lines("""
@@ -236,7 +238,7 @@ SEE: api/v1/allocations/(?P<pk>[/]+)/samples/ api/v1/bid-requests/ api/v1/bid-re
 SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
 SEE: api/v1/events/export/ deployments/ deployments/<str:owner>/<str:name>/ deployments/<str:pk>/
-SEE: deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
+SEE: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
 USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/
@@ -246,6 +248,8 @@ USE: deployments/<str:pk>/terminal/<str:allocation>/ open/<str:name>/
 MANAGE: /dms/node/allocation/inbox/start /dms/node/allocation/restart /dms/node/allocation/stop
 MANAGE: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/publish /dms/node/deployment/share
 MANAGE: /dms/node/deployment/shutdown /dms/node/deployment/start /dms/node/vm/stop
+MANAGE: deployments/<str:pk>/change/ POST:deployments/<str:pk>/change/ POST:deployments/<str:pk>/update/
+MANAGE: deployments/<str:pk>/rollback/<int:number>/ POST:deployments/<str:pk>/rollback/<int:number>/
 MANAGE: POST:deployments/<str:pk>/allocation/ POST:deployments/<str:pk>/delete/
 MANAGE: POST:deployments/<str:pk>/publish/<str:allocation>/<int:port>/ POST:deployments/<str:pk>/shutdown/
 MANAGE: POST:deployments/<str:pk>/start/ deployments/<str:pk>/publish/<str:allocation>/<int:port>/
@@ -288,6 +292,7 @@ UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/ima
 BODIES: dict[str, dict[str, object]] = {
     "POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/": {"replicas": {"hello": 2}},
     "POST:deployments/<str:pk>/share/": {"with": "nobody", "level": "see"},
+    "POST:deployments/<str:pk>/update/": {"act": "cancel"},
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
     "PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"ensemble": "x"},

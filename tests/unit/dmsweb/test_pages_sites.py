@@ -150,7 +150,8 @@ def test_a_job_is_not_deployed_again_by_its_provider(spread: Spread) -> None:
     assert again in page_of(spread, name="alice")
     assert client.get(again).status_code == 200
     Deployment.objects.filter(pk=spread.deployment.pk).update(site=spread.peer.did)
-    assert "New version" not in page_of(spread, name="alice")
+    page = page_of(spread, name="alice")
+    assert again not in page and "/change/" not in page
     assert client.get(again).status_code == 404
 
 

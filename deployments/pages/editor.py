@@ -1,0 +1,42 @@
+"""Reads the text in the editor of a page: an ensemble, or a compose file."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble import parse
+from deployments.rules.names import NAME_MAX
+from deployments.translate import Translation, services_of, translate
+from node.machine.services.ports import lowest_port
+
+
+def translated(source: str, project: str = "") -> Translation | None:
+    """Translate the text if it is a compose file; None for other text.
+
+    The text has no folder to name the project, so by default its services do. Without a project, the volume `data` of
+    one application would also be that of another.
+    """
+    services = services_of(source)
+    if services is None:
+        return None
+    numbers = replace(NUMBERS, port_own_from=lowest_port())
+    return translate(source, project=project or "-".join(services)[:NAME_MAX], numbers=numbers)
+
+
+def converted(source: str, project: str = "") -> str:
+    """Return the ensemble for a compose file, and other text as it is. Raises Refusal if the file is invalid."""
+    done = translated(source, project)
+    if done is None:
+        return source
+    if done.text is None:
+        raise Refusal("invalid_ensemble", "the compose file cannot be converted", hint="see its errors")
+    return done.text
+
+
+def problems_of(source: str, refusal: Refusal) -> list[dict[str, str | int]]:
+    """Return the errors of the text, with their lines, or the refusal's reasons if the text has no errors."""
+    errors = (translated(source) or parse(source)).errors
+    found = [error.document() for error in errors]
+    return found or [dict(reason.document()) for reason in refusal.reasons]

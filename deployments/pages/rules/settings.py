@@ -1,0 +1,132 @@
+"""The image, copies, variables and size of each service, read from the text of an ensemble and written back to it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from deployments.ensemble.copies import services_of
+from deployments.ensemble.parse import parse
+from deployments.ensemble.text.editing import Path, data_of, json_of, with_values
+from node.machine.rules.quantities import show_bytes
+
+SERVICES_MAX: Final = 50
+_SIZES: Final = {"cores": ("cpu", "cores"), "ram": ("ram", "size"), "disk": ("disk", "size")}
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The values of one service as a form shows them. It cannot change those that are `fixed`."""
+
+    service: str
+    values: Mapping[str, str]
+    fixed: frozenset[str]
+
+
+def settings_in(text: str) -> list[Settings]:
+    """Return the settings of the services; none if the text is no valid ensemble, or has too many."""
+    ensemble = parse(text).ensemble
+    written = _services(data_of(text)) if ensemble else {}
+    if ensemble is None or len(written) > SERVICES_MAX:
+        return []
+    running = services_of(ensemble)
+    found = []
+    for service, listed in written.items():
+        _, first = listed[0]
+        params = _params(first)[1]
+        values = {
+            "image": str(params.get("image") or ""),
+            "copies": str(len(running.get(service, ()))),
+            "variables": "\n".join(map(_line, _entries(params.get("environment")))),
+        }
+        if copies := running.get(service):
+            size = copies[0].resources
+            values["cores"] = f"{size.cpu_centicores / 100:g}"
+            values |= {"ram": show_bytes(size.ram_bytes), "disk": show_bytes(size.disk_bytes)}
+        fixed = {
+            "image": "build" in params or "image" not in params,
+            "copies": "copy_of" in first,
+            "variables": first.get("executor") not in ("docker", "containerd", "process"),
+        }
+        found.append(Settings(service, values, frozenset(name for name, holds in fixed.items() if holds)))
+    return found
+
+
+def with_settings(text: str, changes: Mapping[str, Mapping[str, Any]]) -> str:
+    """Return a valid ensemble with other values for its services. Raise KeyError with a service that it lacks."""
+    data = data_of(text)
+    written = _services(data)
+    values: dict[Path, Any] = {}
+    for service, changed in changes.items():
+        for path, allocation in written[service]:
+            values |= {(*path, *below): value for below, value in _members(data, allocation, changed)}
+    return with_values(text, values)
+
+
+def entries_of(lines: str) -> list[str]:
+    """Return the variables of a form's field. Raise ValueError with a line that is none."""
+    found = []
+    for line in filter(None, (one.strip() for one in lines.split("\n"))):
+        entry = line
+        with suppress(ValueError):
+            entry = json.loads(line) if line.startswith('"') else line
+        if "=" not in entry.lstrip("="):
+            raise ValueError(line)
+        found.append(entry)
+    return found
+
+
+def _members(data: Any, allocation: dict[str, Any], changed: Mapping[str, Any]) -> Iterator[tuple[Path, Any]]:
+    inside = _params(allocation)[0]
+    for name, path in {
+        "image": (*inside, "image"),
+        "variables": (*inside, "environment"),
+        "copies": ("replicas",),
+    }.items():
+        if name in changed:
+            yield path, changed[name]
+    sizes = {path: changed[name] for name, path in _SIZES.items() if name in changed}
+    if sizes and isinstance(shared := allocation.get("resources"), str):
+        # Other services may name the same resources, and keep them.
+        yield ("resources",), _top(data)[1]["resources"][shared]
+    yield from ((("resources", *path), value) for path, value in sizes.items())
+
+
+def _services(data: Any) -> dict[str, list[tuple[Path, dict[str, Any]]]]:
+    """Return the allocations that the text has for each service, with their paths."""
+    root, top = _top(data)
+    found: dict[str, list[tuple[Path, dict[str, Any]]]] = {}
+    for name, allocation in (top.get("allocations") or {}).items():
+        found.setdefault(allocation.get("copy_of") or name, []).append(
+            ((*root, "allocations", name), allocation)
+        )
+    return found
+
+
+def _top(data: Any) -> tuple[Path, dict[str, Any]]:
+    wrapper = next((key for key in ("V1", "ensembleV1") if key in data), None)
+    return ((wrapper,), data[wrapper]) if wrapper else ((), data)
+
+
+def _params(allocation: dict[str, Any]) -> tuple[Path, dict[str, Any]]:
+    execution = allocation.get("execution") or {}
+    if isinstance(execution.get("params"), dict):
+        return ("execution", "params"), execution["params"]
+    return ("execution",), execution
+
+
+def _entries(environment: Any) -> list[str]:
+    if isinstance(environment, dict):
+        return [
+            f"{key}={value if isinstance(value, str) else json.dumps(value)}"
+            for key, value in environment.items()
+        ]
+    return [str(one) for one in environment or ()]
+
+
+def _line(entry: str) -> str:
+    """Return a variable as one line. One with a line break or with spaces at its end is quoted."""
+    return entry if entry.isprintable() and entry == entry.strip() else json_of(entry)
