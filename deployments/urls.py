@@ -8,6 +8,7 @@ from deployments import views
 from deployments.allocation import views as allocation_views
 from deployments.browse import views as browse_views
 from deployments.pages.change import views as change_views
+from deployments.pages.change.moving import deployment_move
 from deployments.template.views import template_add, template_fill
 
 urlpatterns = [
@@ -21,6 +22,7 @@ urlpatterns = [
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
     path("<str:pk>/change/", change_views.deployment_change, name="deployment-change"),
     path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),
+    path("<str:pk>/move/", deployment_move, name="deployment-move"),
     path("<str:pk>/versions/", change_views.deployment_versions, name="deployment-versions"),
     path("<str:pk>/rollback/<int:number>/", change_views.deployment_rollback, name="deployment-rollback"),
     path("<str:pk>/delete/", views.deployment_delete, name="deployment-delete"),

@@ -18,7 +18,7 @@ from deployments.manifest import manifest_of
 from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
 from deployments.open.probes import PROBES
 from deployments.open.routes import service_of
-from deployments.pages.change.progress import Progress, progress_of
+from deployments.pages.change.progress import Moving, Progress, moving_of, progress_of
 from deployments.pages.rules.progress import Line, Step, steps, timeline
 from deployments.pages.sites import (
     Bids,
@@ -75,6 +75,9 @@ class DeploymentPage:
     detail: str
     manifest: dict[str, Any]
     update: Progress | None = None
+    move: Moving | None = None
+    # The steps are those of a launch. After an update, their times would mix its rounds with those of the launch.
+    has_steps: bool = True
     queue: Place | None = None
     notices: Sequence[str] = ()
     warnings: Sequence[Problem] = ()
@@ -192,6 +195,7 @@ def deployment_page(
     )
     events = list(deployment.events.select_related("allocation").order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
     events_total = len(events) if len(events) < EVENTS_SHOWN else deployment.events.count()
+    last = deployment.updates.last()
     names = SiteNames()
     bids, parts = bids_of(deployment, names, asked), parts_of(deployment, names)
     running = sum(allocation.status == "running" for allocation in allocations)
@@ -225,7 +229,9 @@ def deployment_page(
         events_total=events_total,
         detail=f"{running} of {total}" if deployment.status == states.PROVISIONING and total > 1 else "",
         manifest=manifest_of(deployment),
-        update=None if deployment.site else progress_of(deployment, [*allocations, *aside]),
+        update=progress_of(deployment, last, [*allocations, *aside]) if last and not last.origins else None,
+        move=moving_of(deployment, last) if last and last.origins else None,
+        has_steps=last is None or (deployment.status in LAUNCH and not deployment.launched),
         queue=standing([deployment]).get(deployment.pk),
         web_ports=PROBES.http_ports(allocations),
         results=_results(events),

@@ -73,6 +73,14 @@ def test_the_first_version_has_nothing_to_go_back_to(window: Visitor, path: str,
     expect(page.locator("#review-title")).to_have_text("Nothing differs from version 1")
 
 
+def test_a_site_of_one_machine_says_that_there_is_nowhere_to_move(
+    window: Visitor, path: str, look: Look
+) -> None:
+    window.open(path).get_by_role("link", name="Move").click()
+    expect(window.page.locator("#move-form")).to_contain_text("This site has one machine")
+    look("move-nowhere")
+
+
 def test_a_change_pauses_after_its_canary_until_it_is_promoted(
     window: Visitor, path: str, look: Look
 ) -> None:

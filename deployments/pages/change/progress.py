@@ -1,15 +1,17 @@
-"""What the page of a deployment shows of its newest update, while that is under way or after it has failed."""
+"""What the page of a deployment shows of its newest update or move, while that is under way or after it has failed."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Any
 
 from deployments.change.selectors import Entry, entries_of, listed
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Deployment, Update
 from deployments.rules.states import GOING_BACK, Desired, UpdateState
 from deployments.version.selectors import wanted_in
 
 STEPS_SHOWN = 30
+FAILED = (UpdateState.UNDOING, UpdateState.UNDONE, UpdateState.HALTED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,19 +51,49 @@ class Progress:
     @property
     def failed(self) -> bool:
         """Whether an instance of it did not get ready."""
-        return self.state in (UpdateState.UNDOING, UpdateState.UNDONE, UpdateState.HALTED)
+        return self.state in FAILED
 
 
-def progress_of(deployment: Deployment, rows: list[Allocation]) -> Progress | None:
-    """Return the update that is under way, or the newest version if that has failed. `rows` are the instances."""
-    update = deployment.update
-    if update is None:
-        later = deployment.versions.filter(number__gt=deployment.version.number).order_by("-number")
-        found = [Progress(entry, False, []) for entry in entries_of(listed(later)[:1])]
-        return next((one for one in found if one.failed), None)
-    if update.version_id == update.previous_id:
+@dataclass(frozen=True, slots=True)
+class Moving:
+    """A move that is under way or has failed. `instance` is the one that did not get ready."""
+
+    under_way: bool
+    back: bool
+    failed: bool
+    reason: str
+    reasons: list[dict[str, Any]]
+    instance: str
+    sent_bytes: int
+    total_bytes: int
+
+
+def moving_of(deployment: Deployment, move: Update) -> Moving | None:
+    """Return how far a move is; None if it is over and has not failed."""
+    under_way, failed = deployment.update_id == move.pk, move.state in FAILED
+    if not (under_way or failed):
+        return None
+    transfers = list(move.transfers.all())
+    return Moving(
+        under_way=under_way,
+        back=move.state in GOING_BACK,
+        failed=failed,
+        reason=move.reason or deployment.reason,
+        reasons=move.reasons,
+        instance=move.failed.instance_id if move.failed else "",
+        sent_bytes=sum(one.sent_bytes for one in transfers),
+        total_bytes=sum(one.total_bytes for one in transfers),
+    )
+
+
+def progress_of(deployment: Deployment, update: Update, rows: list[Allocation]) -> Progress | None:
+    """Return how far an update is; None if it is over and has not failed. `rows` are the instances."""
+    under_way = deployment.update_id == update.pk
+    if not (under_way or (update.state in FAILED and deployment.version_id == update.previous_id)):
         return None
     [entry] = entries_of(listed(deployment.versions.filter(pk=update.version_id)))
+    if not under_way:
+        return Progress(entry, False, [])
     wanted = wanted_in(deployment.version_id)
     other = wanted_in(
         update.version_id if deployment.version_id == update.previous_id else update.previous_id

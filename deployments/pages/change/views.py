@@ -31,7 +31,7 @@ from node.pages.requests import demand, invoke, refusals_told, response_of
 HISTORY, DIFFERENCE = "/dms/node/deployment/info/history", "/dms/node/deployment/info/difference"
 ROLLBACK = f"{UPDATE}/rollback"
 CONFLICT = "version_conflict"
-UPDATE_ACTS = {"promote": "The update goes on.", "cancel": "The update is cancelled."}
+UPDATE_ACTS = {"promote": "The update goes on.", "cancel": "It is cancelled, and the deployment goes back."}
 VERSIONS_SHOWN = 25
 RECENT_SHOWN = 5
 

@@ -62,7 +62,7 @@ _LOOKS: dict[tuple[str, str, bool], tuple[str, ...]] = {
         "replaced, with a gap",
     ),
     ("player-pause", "orange", False): ("paused",),
-    ("refresh", "blue", False): ("changed",),
+    ("refresh", "blue", False): ("changed", "replaced, no gap"),
     ("plus", "green", False): ("new",),
     ("minus", "red", False): ("removed",),
     ("check", "grey", False): ("stays",),

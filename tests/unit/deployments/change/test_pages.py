@@ -7,8 +7,11 @@ from typing import Any
 
 import pytest
 from django.test import Client
+from django.utils import timezone
 
 from dmsweb.accounts.models import User
+from node.models import Node, Volume
+from tests.unit.deployments import world
 from tests.unit.deployments.change.conftest import Scene, service, shop
 
 
@@ -155,3 +158,22 @@ def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
     pages.post("change/", 302, source=source, base=1, apply=1)
     for page in (review, pages.get(), pages.get("change/"), pages.get("versions/")):
         assert "${secret:KEY}" in page and "open-sesame" not in page
+
+
+def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -> None:
+    Volume.objects.create(
+        node=scene.node, owner=scene.alice, folder="f", name="shop_data", mounted_at=timezone.now()
+    )
+    there = world.make_node()
+    Node.objects.filter(pk=there.pk).update(name="<there>")
+    assert "&lt;there&gt;" in pages.get("move/")
+    assert "no machine or site is called" in pages.post("move/", 404, to="nowhere").content.decode()
+    assert "shop_data" in pages.post("move/", to=there.peer_id).content.decode()
+    assert scene.row.update is None
+    pages.post("move/", 302, to=there.peer_id, move=1)
+    scene.work()
+    assert "Cancel the move" in pages.get()
+    pages.post("update/", 302, act="cancel")
+    scene.work()
+    assert 'id="move"' not in pages.get()
+    assert scene.history() == [(1, "up")]

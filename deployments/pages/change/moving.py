@@ -1,0 +1,53 @@
+"""The page "Move". It shows what would move before anything does."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.views.decorators.http import require_http_methods
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from deployments.engine.changes import running_on
+from deployments.pages.change.views import allowed
+from node.capability.rules.money import ABOVE_LIMIT
+from node.pages.requests import invoke
+from node.selectors import nodes_visible_to, peers_visible_to
+
+MOVE = "/dms/node/deployment/move"
+SITES_SHOWN = 200
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the form. A POST says what would move, or with `move` begins that."""
+    deployment, form = allowed(request, pk, MOVE), request.POST
+    sites = peers_visible_to(identity_of(request)).filter(blocked_at=None).order_by("name")
+    context: dict[str, object] = {
+        "it": deployment,
+        "places": sorted(running_on(deployment).items()),
+        "machines": nodes_visible_to(identity_of(request)).filter(left_at=None).order_by("name"),
+        "sites": sites[:SITES_SHOWN],
+        "to": form.get("to", ""),
+        "chosen": form.getlist("node"),
+    }
+    status = 200
+    if request.method == "POST":
+        asked = {"ID": pk, "To": form.get("to", ""), "Nodes": form.getlist("node")}
+        try:
+            context["route"] = invoke(request, MOVE, asked | {"DryRun": True})
+            if (
+                "move" in form
+                and invoke(request, MOVE, asked | {"Agreed": bool(form.get("agreed"))})["Nodes"]
+            ):
+                messages.info(request, f"{deployment.name} begins to move.")
+                return redirect("deployment", pk=pk)
+        except Refusal as refusal:
+            context["question" if refusal.code == ABOVE_LIMIT else "refusal"], status = (
+                refusal,
+                refusal.status,
+            )
+    return render(request, "deployments/change/move.html", context, status=status)
