@@ -98,7 +98,7 @@ def progress_of(deployment: Deployment, update: Update, rows: list[Allocation]) 
     other = wanted_in(
         update.version_id if deployment.version_id == update.previous_id else update.previous_id
     )
-    live = [row for row in rows if row.desired != Desired.RETIRE]
+    live = [row for row in rows if row.desired != Desired.RETIRE and (row.current or not row.spare)]
     turns = []
     for name in {**wanted, **other}:
         own = [row for row in live if row.name == name]

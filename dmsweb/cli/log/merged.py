@@ -176,6 +176,7 @@ class Following:
 
     def _rows(self) -> list[Row]:
         rows = instances(self._session, self._id, replaced=True)
+        rows = [row for row in rows if row.get("current", True) or not row.get("spare")]
         rows.sort(key=lambda row: row["created_at"])
         return [row for row in rows if not self._names or any(is_called(row, one) for one in self._names)]
 
