@@ -22,6 +22,9 @@ class UpdateSerializer(serializers.Serializer[Any]):
     version = serializers.IntegerField()
     previous = serializers.IntegerField(help_text="The version to which it would go back.")
     state = serializers.CharField(help_text=f"One of: {', '.join(UpdateState)}.")
+    moves = serializers.ListField(
+        child=serializers.CharField(), help_text="The ensemble nodes that go to another machine."
+    )
     canary = serializers.IntegerField(help_text="It pauses after so many copies; 0: never.")
     reason = serializers.CharField(help_text="Why it waits, or goes back.")
     reasons = serializers.JSONField(help_text="Each failed check with its numbers.")

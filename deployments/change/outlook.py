@@ -20,6 +20,7 @@ from deployments.models import Deployment
 from deployments.plan.services import Plan, plan
 from deployments.price.services import (
     AGREE,
+    NOT_PLACED,
     limit_of,
     price_in,
     prices_of,
@@ -117,14 +118,13 @@ def demand_price_agreed(change: Change, *, agreed: bool) -> None:
     if owners is None and (agreed or limit_of(author) is None):
         return
     found = outlook_of(change)
-    if (
-        owners is not None
-        and found.price_after.above(owners)
-        and found.price_after.exceeds(found.price_before)
-    ):
+    after = found.price_after
+    # What has no place now may get one a moment later, at any price.
+    if owners is not None and (not found.fits or (after.above(owners) and after.exceeds(found.price_before))):
+        cost = f"it would cost {after.words}" if found.fits else NOT_PLACED
         raise Refusal(
             "above_owners_limit",
-            f"it would cost {found.price_after.words}, which is more than {deployment.owner} allows without a question",
+            f"{cost}, and {deployment.owner} wants to be asked first",
             status=403,
             hint=f"ask {deployment.owner} to apply this version",
         )

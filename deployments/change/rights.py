@@ -69,7 +69,7 @@ class Bounds:
             f"{thing.kind} {thing.name}": path
             for thing, path in reach_of(ensemble, self._dockerfile).items()
             if thing not in self._given and not self._free(thing)
-        } | dict(self._unnamed(ensemble))
+        } | dict((*self._unnamed(ensemble), *self._moves(ensemble)))
         if not beyond:
             return ensemble
         name, owner = self._deployment.name, self._owner
@@ -140,6 +140,14 @@ class Bounds:
         others = rows.filter(allocation_name__in=new).exclude(deployment_key=self._deployment.pk)
         for name in others.values_list("allocation_name", flat=True):
             yield f"the files of an earlier {name}", f"allocations.{name}"
+
+    def _moves(self, ensemble: Ensemble) -> Iterator[tuple[str, str]]:
+        """Yield the machines to which the version would send placed ensemble nodes, and with them their volumes."""
+        homes = dict(self._deployment.allocations.values_list("ensemble_node", "node__peer_id"))
+        for name, node in ensemble.nodes.items():
+            named = {one.nodes[name].peer for one in self._running if name in one.nodes}
+            if node.peer and node.peer not in (*named, homes.get(name, node.peer)):
+                yield f"a move of {name} to another machine", f"nodes.{name}.peer"
 
     @cached_property
     def _others(self) -> list[Ensemble]:

@@ -41,6 +41,7 @@ class Course:
     version: int
     previous: int
     state: UpdateState
+    moves: list[str]  # the ensemble nodes that go to another machine
     canary: int
     reason: str
     reasons: list[dict[str, Any]]
@@ -119,6 +120,7 @@ def _course(row: Update) -> Course:
         version=row.version.number,
         previous=row.previous.number,
         state=UpdateState(row.state),
+        moves=sorted(row.origins),
         canary=row.canary,
         reason=row.reason,
         reasons=row.reasons,

@@ -131,7 +131,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
         tell_end(session, key, timeout, result, told)  # it launches, or has been up before
         return
     try:
-        update = wait_for_update(session, key, update, timeout, told)
+        update = _wait(session, key, update, timeout, told)
     except KeyboardInterrupt:
         session.output.log(
             f"the update continues: {DMS} show {short} shows it, {DMS} cancel {short} goes back"
@@ -155,9 +155,7 @@ def follow(session: Session, result: dict[str, Any], timeout: float, told: int) 
         session.exit(EXIT_FAILED)
 
 
-def wait_for_update(
-    session: Session, key: str, update: dict[str, Any], timeout: float, told: int
-) -> dict[str, Any]:
+def _wait(session: Session, key: str, update: dict[str, Any], timeout: float, told: int) -> dict[str, Any]:
     """Show the steps of an update until it has ended or paused, or the time is over; return it as last seen."""
     steps, began = Steps(session, key, told), time.monotonic()
     while update["state"] not in AT_REST and time.monotonic() < began + timeout:

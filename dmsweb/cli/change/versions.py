@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.rules.states import UPDATE_ENDED
 from dmsweb.cli.change.differences import difference_lines
 from dmsweb.cli.change.following import (
     UPDATE,
@@ -19,12 +19,12 @@ from dmsweb.cli.change.following import (
     follow,
     tell_plan,
     timeout_option,
-    wait_for_update,
     wait_option,
 )
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
+from dmsweb.cli.deployment.waiting import rest
 
 INFO = "/dms/node/deployment/info"
 
@@ -107,18 +107,17 @@ def update_cancelled(session: Session, deployment: str, wait: bool, timeout: flo
             raise
         return False  # some tokens may only shut down
     # Releases before 0.3 have no updates.
-    if not (update := document.get("update")):
+    if not document.get("update"):
         return False
-    key = document["id"]
-    told = events_so_far(session, key) if wait else 0
+    key, began = document["id"], time.monotonic()
     answer = session.call(f"{UPDATE}/cancel", {"ID": key})
-    ended = (
-        wait and wait_for_update(session, key, update | {"state": ""}, timeout, told)["state"] in UPDATE_ENDED
-    )
-    words = f"{'back at' if ended else 'going back to'} version {answer['Version']}"
+    while wait and document["update"] and time.monotonic() < began + timeout:
+        rest(began)
+        document = session.get(f"/deployments/{key}/")
+    words = f"{'going back to' if document['update'] else 'back at'} version {answer['Version']}"
     session.show(
         answer, lambda out: out.line(f"{words}; the deployment keeps running until {DMS} stop {key[:8]}")
     )
-    if wait and not ended:
+    if wait and document["update"]:
         session.exit(EXIT_TIMED_OUT)
     return True

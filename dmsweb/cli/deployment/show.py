@@ -99,7 +99,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     def people(out: Output) -> None:
         ended = f" ({document['outcome']})" if document.get("outcome") else ""
         out.line(f"{document['name']}  {document['status']}{ended}  {document['reason']}\n{document['id']}")
-        if update := document.get("update"):
+        if (update := document.get("update")) and update["previous"] != update["version"]:
             out.line(f"update from version {update['previous']} to {update['version']}: {update['state']}")
         elif document.get("version", 1) > 1:
             out.line(f"version {document['version']}; {DMS} history {document['id'][:8]} lists all")

@@ -174,8 +174,8 @@ D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
-TEAM_V: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/ api/v1/versions/(?P<pk>[/.]+)/
-V: api/v1/versions/
+TEAM_V: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/
+V: api/v1/versions/ api/v1/versions/(?P<pk>[/.]+)/
 TEAM_D: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
 A: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ DELETE:api/v1/nodes/(?P<pk>[/.]+)/
 OP: PATCH:api/v1/nodes/(?P<pk>[/.]+)/ POST:api/v1/nodes/(?P<pk>[/.]+)/onboard/

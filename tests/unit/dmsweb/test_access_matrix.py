@@ -103,7 +103,7 @@ def scene(people: Any) -> Iterator[Scene]:
     allocation = instance_row(deployment, people.node, type="task")
     assert str(allocation) == "here.hello"
     ask("/dms/node/deployment/team", ID=deployment.pk, Team="ours/team")
-    made = Scene(deployment, str(people.node.pk), keys={"versions": str(deployment.version_id)})
+    made = Scene(deployment, str(people.node.pk))
     made.clients = {"anonymous": Client()}
     made.bearers = {"anonymous": Client()}
     for name, user in users.items():

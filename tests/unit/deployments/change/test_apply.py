@@ -196,6 +196,8 @@ def test_only_a_price_that_rises_above_the_limit_needs_an_agreement(priced: Scen
     dearer = {"EnsembleID": priced.key, "Ensemble": shop(service(cores=0.5))}
     assert priced.refusal("update", **dearer).detail == "it costs 4 EUR an hour; your limit is 2 EUR an hour"
     assert priced.refusal("update", priced.bob, Agreed=True, **dearer).code == "above_owners_limit"
+    unplaced = dearer | {"Ensemble": shop(service(cores=9))}
+    assert "nobody knows the price" in priced.refusal("update", priced.bob, **unplaced).detail
     assert priced.ask("update", Agreed=True, **dearer)["Changed"]
 
 

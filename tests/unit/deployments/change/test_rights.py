@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from capabilities.key.rules.keys import PrivateKey
 from capabilities.models import Identity
 from capabilities.services import narrowed
 from capabilities.token.rules.api_scope import Scope
@@ -144,3 +145,14 @@ def test_a_version_goes_on_when_the_right_of_its_author_has_ended(shared: Scene)
         assert shared.refusal(verb, shared.bob, ID=shared.key).status == 403
     shared.work()
     assert shared.history()[0] == (2, "up")
+
+
+def test_a_guest_sends_no_volume_to_another_machine(shared: Scene) -> None:
+    def on(peer: str) -> dict[str, Any]:
+        tree = shop(service(f"{APP}:1"))
+        tree["nodes"]["here"]["peer"] = peer
+        return {"ID": shared.key, "Ensemble": tree}
+
+    assert shared.ask("update/plan", shared.bob, **on(shared.node.peer_id))["Changed"]
+    elsewhere = PrivateKey.generate().public.peer_id()
+    assert "a move of here" in shared.refusal("update/plan", shared.bob, **on(elsewhere)).detail
