@@ -283,6 +283,7 @@ SEE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/
 MANAGE: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 MANAGE: /dms/node/deployment/update/scale
 MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
+OWNER: /dms/node/deployment/run
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
 ACTED: api/v1/audit/ audit/
