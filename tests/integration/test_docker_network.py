@@ -377,6 +377,18 @@ def test_when_the_engines_addresses_are_used_up_smaller_networks_go_on(
     assert refusal.value.transient
 
 
+def test_the_networks_of_a_node_share_one_of_the_engines_ranges(
+    rig: Rig, docker_client: DockerClient
+) -> None:
+    names = [rig.docker._networks.ensure(f"deployment-{number}") for number in range(3)]
+    subnets = {
+        IPv4Network(docker_client.networks.get(name).attrs["IPAM"]["Config"][0]["Subnet"]) for name in names
+    }
+    assert networks_of(rig, docker_client) == sorted(names)
+    assert len(subnets) == 3
+    assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
+
+
 def test_names_differ_between_nodes() -> None:
     assert container.container_name("did:a", "x") != container.container_name("did:b", "x")
     assert network.network_name("did:a", "x") != network.network_name("did:b", "x")

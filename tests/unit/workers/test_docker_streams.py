@@ -18,7 +18,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, candidates, obstacle
 from workers.executors.docker.images.rules import Progress, failure
-from workers.executors.docker.network import free_subnet
+from workers.executors.docker.names.subnets import free_subnet
 from workers.executors.docker.streams import frames, pumping
 
 

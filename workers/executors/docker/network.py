@@ -13,43 +13,24 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import Any
 
-import psutil
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.names.subnets import POOL_VARIABLE, Subnets, halves
 
-
-def free_subnet(
-    pool: IPv4Network, prefix: int, taken: Iterable[IPv4Network], *, begin: int = 0
-) -> IPv4Network | None:
-    """Return a network of prefix length `prefix` in `pool` that overlaps none of `taken`, or None.
-
-    The search goes once around the pool, from the network with the number `begin`.
-    """
-    used = [network for network in taken if network.overlaps(pool)]
-    count, size = 1 << (prefix - pool.prefixlen), 1 << (pool.max_prefixlen - prefix)
-    for number in range(begin, begin + count):
-        subnet = IPv4Network((int(pool.network_address) + number % count * size, prefix))
-        if not any(subnet.overlaps(network) for network in used):
-            return subnet
-    return None
-
-
-POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
-POOL_DEFAULT = "10.213.0.0/16"
-PREFIX = 24
 TRIES = 5
+# How Docker and Podman say that another network has taken the subnet meanwhile.
+SUBNET_TAKEN = ("overlaps", "already used")
 SPARE = "spare-"
-# The most empty networks that a busy node keeps. An engine has addresses for about thirty, also for other programs.
+# The most empty networks that a busy node keeps. Each has rules in the machine's firewall.
 UNUSED_MAX = 8
 
 
@@ -117,11 +98,6 @@ class AssignmentsFile:
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
 
 
-def _subnets(network: Mapping[str, Any]) -> list[IPv4Network]:
-    pools = (network.get("IPAM") or {}).get("Config") or ()
-    return [IPv4Network(one["Subnet"], strict=False) for one in pools if "." in str(one.get("Subnet", ""))]
-
-
 def _new_label() -> str:
     return f"{SPARE}{uuid.uuid4().hex[:12]}"
 
@@ -140,6 +116,7 @@ class Networks:
         self._used = False  # whether a deployment has needed a network since the last `stand_by`
         self._keeps = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
+        self._subnets = Subnets(engine, lambda: self._created(_new_label(), None))
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
@@ -317,63 +294,30 @@ class Networks:
 
     def _create(self, label: str) -> None:
         """Create a network unless it exists. The caller has the turn."""
-        name = self._named(label)
-        labels = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": label}
-        client, subnet, exhausted = self._engine.client(), None, False
         refused: list[IPv4Network] = []
-        for _ in range(TRIES):
+        while len(refused) < TRIES and (
+            subnet := self._subnets.free(refused, int(self._named(label)[-6:], 16))
+        ):
+            pool = IPAMPool(subnet=str(subnet), iprange=halves(subnet)[0])
             try:
-                if not exhausted:
-                    subnet = self._engines_choice()
-                # The engine lets the node choose addresses only in a subnet that the node has named.
-                pools = subnet and [IPAMPool(subnet=str(subnet), iprange=str(next(subnet.subnets())))]
-                addresses = IPAMConfig(pool_configs=pools) if pools else None
-                client.create_network(
-                    name, driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
-                )
+                self._created(label, IPAMConfig(pool_configs=[pool]))
                 return
             except APIError as error:
                 text = words(error)
                 if error.status_code == 409 and "already exists" in text:
                     return
-                if "address pool" not in text and "overlap" not in text and "already used" not in text:
+                if not any(mark in text for mark in SUBNET_TAKEN):
                     raise
-                if not exhausted and "address pool" not in text:
-                    continue  # another program has taken the subnet in between
-            # The engine's default pool has room for about thirty networks. Further ones get a smaller subnet here.
-            if (subnet := self._free_subnet(refused, name)) is None:
-                break
             refused.append(subnet)
-            exhausted = True
         detail = (
             f"address_pool_exhausted: no free addresses for another network; shut deployments down, add "
             f"default-address-pools to the engine's configuration, or set {POOL_VARIABLE} to a larger range"
         )
         raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _engines_choice(self) -> IPv4Network | None:
-        """Return the subnet that the engine would give a new network. Only creating one tells."""
-        client = self._engine.client()
-        # An internal network needs few rules in the firewall. If the worker is killed, the sweep removes it.
-        trial = _new_label()
-        marks = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": trial}
-        made = client.create_network(
-            self._named(trial), driver="bridge", labels=marks, internal=True, ipam=None
+    def _created(self, label: str, addresses: IPAMConfig | None) -> str:
+        labels = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": label}
+        made = self._engine.client().create_network(
+            self._named(label), driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
         )
-        with suppress(NotFound):
-            found = _subnets(client.inspect_network(made["Id"]))
-            client.remove_network(made["Id"])
-            return next(iter(found), None)
-        return self._engines_choice()
-
-    def _free_subnet(self, refused: Iterable[IPv4Network], name: str) -> IPv4Network | None:
-        taken = list(refused)
-        for network in self._engine.client().networks():
-            taken += _subnets(network)
-        for addresses in psutil.net_if_addrs().values():
-            for entry in addresses:
-                if entry.family.name == "AF_INET" and entry.netmask:
-                    taken.append(IPv4Network(f"{entry.address}/{entry.netmask}", strict=False))
-        pool = IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
-        # Nodes that share the engine choose at the same time: from one beginning, all would choose the same subnet.
-        return free_subnet(pool, max(PREFIX, pool.prefixlen), taken, begin=int(name[-6:], 16))
+        return str(made["Id"])

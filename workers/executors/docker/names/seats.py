@@ -13,6 +13,7 @@ from docker.errors import NotFound
 from workers.executors.base import LABEL
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
+from workers.executors.docker.names.subnets import halves
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.seat import KEY, Seat, aliases
 
@@ -49,7 +50,7 @@ class Seats:
         )
         with self.book.changing(deployment_id) as page:
             if page.network != network:
-                page.network, page.range = network, subnet and str([*IPv4Network(subnet).subnets()][1])
+                page.network, page.range = network, subnet and halves(IPv4Network(subnet))[1]
                 page.entries = [
                     Entry(holder_of(one), one["Labels"][KEY], state.address(one), one["Created"])
                     for one in there

@@ -1,0 +1,97 @@
+"""Chooses the subnet of a new network. Only in a subnet that the node has named may it choose the addresses, too.
+
+The engine knows which ranges its owner allows and which the machine's routes use, but tells that only by creating a
+network. So the node lets it choose one range, and divides that among many networks.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from ipaddress import IPv4Network
+from typing import Any
+
+import psutil
+from docker.errors import APIError, NotFound
+
+from workers.executors.docker.engine import Engine, words
+
+POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
+POOL_DEFAULT = "10.213.0.0/16"
+POOL_PREFIX = 24
+PREFIX = 22  # a bridge takes 1,023 containers
+
+
+def free_subnet(
+    pool: IPv4Network, prefix: int, taken: Iterable[IPv4Network], *, begin: int = 0
+) -> IPv4Network | None:
+    """Return a network of prefix length `prefix` in `pool` that overlaps none of `taken`, or None.
+
+    The search goes once around the pool, from the network with the number `begin`.
+    """
+    used, prefix = [network for network in taken if network.overlaps(pool)], max(prefix, pool.prefixlen)
+    count, size = 1 << (prefix - pool.prefixlen), 1 << (pool.max_prefixlen - prefix)
+    for number in range(begin, begin + count):
+        subnet = IPv4Network((int(pool.network_address) + number % count * size, prefix))
+        if not any(subnet.overlaps(network) for network in used):
+            return subnet
+    return None
+
+
+def halves(subnet: IPv4Network) -> tuple[str, str]:
+    """Return the addresses that the engine gives out, and those that the node does."""
+    engines, nodes = subnet.subnets()
+    return str(engines), str(nodes)
+
+
+class Subnets:
+    """The free subnets of one engine. `create` makes a network wherever the engine likes, and returns its id."""
+
+    def __init__(self, engine: Engine, create: Callable[[], str]) -> None:
+        self._engine = engine
+        self._create = create
+        self._range: IPv4Network | None = None
+
+    def free(self, refused: Iterable[IPv4Network], begin: int) -> IPv4Network | None:
+        """Return a subnet that nothing has. Nodes that share the engine choose at once, each from its own `begin`."""
+        networks = [one for network in self._engine.client().networks() for one in _subnets(network)]
+        taken = [*refused, *networks, *_of_machine()]
+        # The choice of a range holds while it has networks. Later a new route may lead there.
+        in_use = self._range if self._range and any(map(self._range.overlaps, networks)) else None
+        if in_use and (found := free_subnet(in_use, PREFIX, taken)):
+            return found
+        self._range = self._engines_choice()
+        if self._range and (found := free_subnet(self._range, PREFIX, taken)):
+            return found
+        pool = IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
+        return free_subnet(pool, POOL_PREFIX, taken, begin=begin)
+
+    def _engines_choice(self) -> IPv4Network | None:
+        """Return a free range; None if the engine has given out all of its own, which are about thirty."""
+        client = self._engine.client()
+        while True:
+            try:
+                made = self._create()
+            except APIError as error:
+                if "address pool" in words(error):
+                    return None
+                raise
+            with suppress(NotFound):  # the sweep may have removed it already
+                found = _subnets(client.inspect_network(made))
+                client.remove_network(made)
+                return next(iter(found), None)
+
+
+def _subnets(network: Mapping[str, Any]) -> list[IPv4Network]:
+    pools = (network.get("IPAM") or {}).get("Config") or ()
+    return [IPv4Network(one["Subnet"], strict=False) for one in pools if "." in str(one.get("Subnet", ""))]
+
+
+def _of_machine() -> list[IPv4Network]:
+    entries = (entry for addresses in psutil.net_if_addrs().values() for entry in addresses)
+    return [
+        IPv4Network(f"{entry.address}/{entry.netmask}", strict=False)
+        for entry in entries
+        if entry.family.name == "AF_INET" and entry.netmask
+    ]
