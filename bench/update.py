@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -156,7 +156,7 @@ def _failed_requests(site: BenchSite, project: Project) -> Result:
 
     def visit() -> list[str]:
         with ThreadPoolExecutor(64) as visitors:
-            asked, begun = [], time.monotonic()
+            asked, begun = list[Future[str]](), time.monotonic()
             while not over.wait(max(0.0, begun + len(asked) / PER_S - time.monotonic())):
                 asked.append(visitors.submit(_version, port, headers))
         return [one.result() for one in asked]

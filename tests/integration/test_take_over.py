@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import shutil
 import socket
 import threading
 import time
@@ -20,6 +21,7 @@ from docker.models.containers import Container
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.change.services import change_apply, change_of
+from deployments.engine import instances
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import UNNAMED
 from deployments.models import Allocation, Deployment
@@ -305,6 +307,31 @@ def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):
     assert (version_at(shop.inner("proxy")), shop.fronts()) == ("v3", [])
 
 
+def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_lost(shop: Shop, settings):
+    shop.deploy(web=web("v1"), proxy=proxy())
+    shutil.rmtree(settings.DMS_HOME.root / "work" / "addresses")
+    shop.apply(
+        web=running("sh", "-c", "until test -e /tmp/go; do sleep 0.1; done; exec service v2 0"), proxy=proxy()
+    )
+    new = shop.successor()
+    # The worker had disconnected the container in order to give it its names.
+    (network,) = shop.container(new).attrs["NetworkSettings"]["Networks"]
+    shop.engine.api.disconnect_container_from_network(shop.container(new).id, network)
+    shop.container(new).exec_run(["touch", "/tmp/go"])
+    shop.settled()
+    assert shop.resolved("web", by="proxy") == {new.priv_addr}
+    assert version_at(shop.inner("proxy")) == "v2"
+
+    shop.container(new).kill()
+    shop.site.until(lambda: shop.row("web").status == "failed", "its end")
+    instances.again(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    deployment_advance(shop.deployment.pk)
+    shop.settled()
+    shop.container(shop.row("web")).exec_run(["touch", "/tmp/go"])
+    shop.site.until(lambda: version_at(shop.inner("proxy")) == "v2", "an answer at the first address")
+    assert shop.row("web").priv_addr == new.priv_addr
+
+
 def test_an_unnamed_volume_has_one_writer(shop: Shop):
     data = {"execution": {UNNAMED: ["/data"]}}
     shop.deploy(web=web("v1", **data))
@@ -329,7 +356,7 @@ def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Sh
     shop.deploy(web=web("v1"), proxy=proxy())
     shop.apply(web=web("v2"), proxy=proxy())
     shop.settled()
-    assert "earlier release" in shop.row("web").gap
+    assert "no fixed addresses" in shop.row("web").gap
     assert version_at(shop.inner("proxy")) == "v2"
 
 

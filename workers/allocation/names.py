@@ -34,14 +34,12 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
             executor.arrange(deployment_id, layout_on(node_id, deployment_id, ready))
 
 
-def arranged(deployment_id: str, *, ready: Collection[str] = ()) -> bool:
-    """Do the same, and say whether it has worked."""
+def arranged(deployment_id: str) -> None:
+    """Do the same, and leave a fault to the next comparison."""
     try:
-        arrange(deployment_id, ready=ready)
+        arrange(deployment_id)
     except ExecutorError as error:
         logger.warning("arranging the names of %s: %s; trying again later", deployment_id, error.detail)
-        return False
-    return True
 
 
 def follow(allocation: Allocation) -> None:

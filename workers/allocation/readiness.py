@@ -8,18 +8,18 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import readiness
-from deployments.allocation.services.uptime import allocations_up, port_awaited, settling
+from deployments.allocation.services.uptime import allocations_up, not_up, settling
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
 from node.selectors import local_ids
-from workers.allocation.names import arranged
+from workers.allocation.names import arrange
 from workers.allocation.services import advance, collect
 from workers.executors.base import Executor, ExecutorError, State
 from workers.executors.registry import executors
 
 
 def settle(deployment_id: str) -> bool:
-    """Note which of the deployment's instances on this node are up. Return True if one waits for a port or a name."""
+    """Note which of the deployment's instances on this node are up. Return True if one waits for a port."""
     (node_id, did), now = local_ids(), timezone.now()
     ready, waits = [], False
     for row in settling(node_id, now).filter(deployment=deployment_id).defer("spec"):
@@ -28,7 +28,7 @@ def settle(deployment_id: str) -> bool:
             if executor is None or executor.inspect(row.execution_id).state is not State.RUNNING:
                 collect(row.execution_id)
             elif port := _awaited(row, executor, now):
-                port_awaited(row, port)
+                not_up(row, f"waits until it opens {port}")
                 waits = True
             else:
                 ready.append(row)
@@ -37,7 +37,11 @@ def settle(deployment_id: str) -> bool:
     if not ready:
         return waits
     # A container is without a network for a moment when it gets its names. Nobody sends it requests before it is up.
-    if not arranged(deployment_id, ready=[row.pk for row in ready]):
+    try:
+        arrange(deployment_id, ready=[row.pk for row in ready])
+    except ExecutorError as error:
+        for row in (row for row in ready if not row.current):
+            not_up(row, f"waits for its names: {error.detail}")
         ready = [row for row in ready if row.current]
     # A deployment that runs without trouble has no further step.
     well = Deployment.objects.filter(pk=deployment_id, status=states.RUNNING, reason="", update=None)

@@ -72,6 +72,8 @@ def hands_over(allocation: Allocation) -> bool:
     """Say whether another instance goes on with the work of one that is to stop: its successor, or a copy."""
     if allocation.status != Status.RUNNING or allocation.deployment.desired != Desired.RUN:
         return False
+    if not allocation.current and allocation.up_at is None:
+        return False  # it has served nobody
     service = allocation.workload.service
     kin = Q(name__in=(allocation.name, service)) | Q(spec__copy_of=service)
     others = Allocation.objects.filter(kin, ~STOPPING, deployment=allocation.deployment_id)

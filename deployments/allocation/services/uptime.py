@@ -64,9 +64,9 @@ def allocations_up(deployment_id: str, node_id: UUID, now: datetime, executions:
     return True
 
 
-def port_awaited(row: Allocation, port: str) -> None:
-    """Tell people which port a running instance has yet to open."""
-    text = f"waits until it opens {port}"
+def not_up(row: Allocation, why: str) -> None:
+    """Tell people what a running instance still lacks."""
+    text = why[:120]
     attempt = Allocation.objects.filter(pk=row.pk, attempt=row.attempt, status=Status.RUNNING, up_at=None)
     if row.progress != text and attempt.update(progress=text):
         announce(row.deployment, [row.node_id])

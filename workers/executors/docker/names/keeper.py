@@ -80,7 +80,7 @@ class Keeper:
             page = self._seats.page(deployment_id, self._networks.name(deployment_id))
         if alone or page.range or naming.fronted:
             return ""
-        return "its network is from an earlier release, until the deployment has been stopped once"
+        return "its network has no fixed addresses until the deployment has been stopped once"
 
     def arrange(self, deployment_id: str, layout: Layout) -> None:
         """Make the fronts, the names and the former addresses of the names what the layout says."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -26,7 +26,7 @@ Step = Sequence[object]
 PYTHON: Final = ("python3", "-I", "-S", "-c")
 PROGRAM: Final = Path(__file__).with_name("program.py").read_text(encoding="utf-8")
 RAM_BYTES: Final = 64 << 20
-LOOK_S: Final = 0.04
+FIRST_LOOK_S, LAST_LOOK_S = 0.03, 0.25
 # Every feature of the kernel that the program needs. The address is one for documentation, and gets no packet.
 PROBE: Final = (("balance", ["192.0.2.1"]), ("relay", "192.0.2.1"), ("drain", 0, 0, 1))
 
@@ -98,10 +98,11 @@ class Tool:
             document = self.document(deployment_id, command, NetworkMode=network, LogConfig=log)
             with passing(self._engine, document) as container:
                 client.start(container)
-                state: Mapping[str, Any]
+                pause_s = FIRST_LOOK_S
                 while (state := client.inspect_container(container)["State"]).get("Running"):
                     alive()
-                    time.sleep(LOOK_S)
+                    time.sleep(pause_s)
+                    pause_s = min(2 * pause_s, LAST_LOOK_S)
                 return _demand_success(client.logs(container), state["ExitCode"])
 
         with self._engine.errors("changing the container's network"):
