@@ -332,6 +332,24 @@ def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_
     assert shop.row("web").priv_addr == new.priv_addr
 
 
+@pytest.mark.long
+def test_a_first_copy_that_restarts_gets_its_address_back_from_the_front(shop: Shop):
+    shop.deploy(web=web("v1", healthcheck=CHECK), proxy=proxy())
+    shop.apply(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
+    shop.settled()
+    address, (front,) = shop.row("web").priv_addr, shop.fronts()
+    routes = ["cat", "/proc/net/fib_trie"]
+    shop.container(shop.row("web")).kill()
+    shop.site.until(lambda: shop.row("web").status == "failed", "its end")
+    assert f"{address}\n" in front.exec_run(routes).output.decode()
+    assert version_at(shop.inner("proxy")) == "v1"
+    instances.again(shop.deployment, shop.row("web"), "somebody asks", timezone.now())
+    deployment_advance(shop.deployment.pk)
+    shop.settled()
+    assert shop.row("web").priv_addr == address
+    assert f"{address}\n" not in front.exec_run(routes).output.decode()
+
+
 def test_an_unnamed_volume_has_one_writer(shop: Shop):
     data = {"execution": {UNNAMED: ["/data"]}}
     shop.deploy(web=web("v1", **data))

@@ -15,7 +15,7 @@ from deployments.allocation.rules.readiness import open_ports
 from deployments.ensemble.model import HOST_NETWORK
 from workers.executors.base import LABEL, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.book import Entry, Page
+from workers.executors.docker.names.book import Page
 from workers.executors.docker.names.fronts import Fronts
 from workers.executors.docker.names.seats import FRONT, Listed, Seats, holder_of
 from workers.executors.docker.names.tool import Step, Tool
@@ -120,12 +120,16 @@ class Keeper:
         return faults
 
     def _inherit(self, deployment_id: str, page: Page, key: str, running: Mapping[str, Listed]) -> None:
-        """Let the only container that has some names answer to all addresses to which they have led."""
-        heirs = [entry for entry in page.named(key) if entry.holder in running]
-        if len(heirs) != 1 or not _has_neighbours(key, running):
+        """Let one container that has some names answer to their former addresses which no running one has.
+
+        While several have the names, that stays the one which has done so before.
+        """
+        named = [entry for entry in page.named(key) if entry.holder in running]
+        heir = next((entry for entry in named if entry.told or len(named) == 1), None)
+        if heir is None or not _has_neighbours(key, running):
             return
-        heir, container = heirs[0], running[heirs[0].holder]
-        former = _former(page, heir)
+        container = running[heir.holder]
+        former = [entry.address for entry in page.named(key) if entry not in named]
         told = " ".join([*container["Names"], container["Id"], *former]) if former else ""
         if told != heir.told and not self._tool.lacking(deployment_id):
             steps = ("accept", former, heir.address), ("announce", former)
@@ -134,7 +138,8 @@ class Keeper:
             else:
                 self._tool.beside(deployment_id, container["Id"], *steps)
             with self._seats.book.changing(deployment_id) as page:
-                (page.of(heir.holder) or heir).told = told
+                for entry in page.named(key):
+                    entry.told = told if entry.address == heir.address else ""
 
     def drain(self, document: Mapping[str, Any], within_s: float, alive: Callable[[], None]) -> None:
         """Pass the new connections of an inspected container to its heir, and wait until the open ones are idle."""
@@ -155,7 +160,9 @@ class Keeper:
                 heir, container = heirs[-1], running[heirs[-1].holder]
                 if FRONT not in container["Labels"]:
                     self._tool.beside(
-                        deployment_id, container["Id"], ("accept", _former(page, heir), heir.address)
+                        deployment_id,
+                        container["Id"],
+                        ("accept", [entry.address for entry in named if entry is not heir], heir.address),
                     )
                 steps.append(("relay", heir.address))
         steps.append(("drain", least_s, NUMBERS.allocation_drain_quiet_s, within_s))
@@ -197,7 +204,3 @@ class Keeper:
 
 def _has_neighbours(key: str, running: Mapping[str, Listed]) -> bool:
     return any(one["Labels"].get(KEY) != key for one in running.values())
-
-
-def _former(page: Page, heir: Entry) -> list[str]:
-    return [entry.address for entry in page.named(heir.key) if entry is not heir]
