@@ -1,0 +1,269 @@
+"""Updates on rows: what each member of `update` and `rollback` means, and what people are told meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from django.db import transaction
+from django.db.models import F
+from django.utils import timezone
+
+from deployments.allocation.services.lifecycle import allocation_prepared, claim
+from deployments.engine.advance import deployment_advance, locked
+from deployments.engine.changes import update_cancel, update_promote
+from deployments.engine.preview import next_step_of
+from deployments.models import Allocation, Deployment, Update
+from deployments.rules import states
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import changed, played, service, tree
+
+pytestmark = pytest.mark.django_db
+
+
+class Shop:
+    """A deployment whose instances are prepared, started and stopped at once, and are up when a test says so."""
+
+    def __init__(self, **services: dict[str, Any]) -> None:
+        self.row = world.submit(world.make_node(cpu_centicores=400), world.make_owner(), tree(**services))
+        played(self.row)
+
+    def apply(self, canary: int = 0, **services: dict[str, Any]) -> None:
+        changed(self.row, tree(**services), canary=canary)
+        self.step()
+
+    def step(self) -> None:
+        while deployment_advance(self.row.pk) and self._work():
+            pass
+        self.row = Deployment.objects.get()
+
+    def _work(self) -> bool:
+        done = False
+        for one in Allocation.objects.exclude(status__in=states.ALLOCATION_TERMINAL):
+            if one.desired in states.UNWANTED:
+                done = world.ended(one, "stopped")
+            elif one.desired == "standby" and (claimed := claim(one.pk, now=timezone.now(), lease_s=60)):
+                allocation_prepared(claimed)
+                done = True
+            elif one.execution_id and one.status == "pending" and not one.restart_at:
+                done = world.started(one)
+        return done
+
+    def running(self) -> str:
+        """Return what runs, each with its version: `web:1 web:2`."""
+        rows = Allocation.objects.filter(status="running").values_list("name", "version__number")
+        return " ".join(f"{name}:{number}" for name, number in sorted(rows))
+
+    def newest(self, name: str) -> Allocation:
+        return Allocation.objects.filter(name=name).exclude(execution_id="").latest("round")
+
+    def up(self, *names: str) -> None:
+        Allocation.objects.filter(pk__in=[self.newest(name).pk for name in names]).update(
+            up_at=timezone.now()
+        )
+        self.step()
+
+    def ends(self, name: str, cause: str = "exit_code") -> None:
+        world.ended(self.newest(name), cause, int(cause == "exit_code"))
+        self.step()
+
+    def later(self, seconds: float) -> None:
+        Allocation.objects.update(up_at=F("up_at") - timedelta(seconds=seconds))
+        Update.objects.update(changed_at=F("changed_at") - timedelta(seconds=seconds))
+        self.step()
+
+    def wish(self, what: Callable[..., None]) -> None:
+        with transaction.atomic():
+            what(locked(self.row.pk), actor="", name="alice", now=timezone.now())
+        self.step()
+
+    @property
+    def state(self) -> str:
+        return self.row.updates.latest("pk").state
+
+    def waits_for(self) -> list[str]:
+        return next_step_of(self.row, timezone.now()).waits_for
+
+    def told(self) -> list[str]:
+        return list(self.row.events.filter(kind="update").values_list("text", flat=True))
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def copies(version: int, rollback: dict[str, Any] | None = None, **update: Any) -> dict[str, Any]:
+    back = {"rollback": rollback} if rollback else {}
+    return service(version, replicas=3, update={"order": "stop-first"} | update, **back)
+
+
+def test_start_first_serves_until_its_successor_is_up_and_the_timeline_tells_each_step() -> None:
+    shop = Shop(web=service())
+    shop.apply(web=service(2))
+    assert (shop.running(), shop.newest("web").current) == ("web:1 web:2", False)
+    assert (shop.row.reason, shop.waits_for()) == ("updating to version 2", ["the readiness of here.web"])
+    shop.up("web")
+    assert (shop.running(), shop.row.status, shop.row.reason) == ("web:2", states.RUNNING, "")
+    assert shop.told() == [
+        "alice applied version 2",
+        "starting here.web beside what it replaces",
+        "its successor is up: retiring here.web",
+        "version 2 is up",
+    ]
+
+
+def test_stop_first_ends_the_old_one_once_its_successor_is_prepared() -> None:
+    shop = Shop(web=service())
+    changed(shop.row, tree(web=service(2, update={"order": "stop-first"})))
+    deployment_advance(shop.row.pk)
+    shop.row.refresh_from_db()
+    assert (shop.running(), shop.waits_for()) == ("web:1", ["the preparation of here.web"])
+    shop.step()
+    assert shop.running() == "web:2"
+    assert shop.told()[-1] == "its successor is prepared, and its order is stop-first: retiring here.web"
+
+
+@pytest.mark.parametrize(
+    ("parallelism", "running"),
+    [(1, "web-1:2 web-2:1 web-3:1"), (2, "web-1:2 web-2:2 web-3:1"), (0, "web-1:2 web-2:2 web-3:2")],
+)
+def test_parallelism_is_the_number_of_copies_that_go_at_a_time(parallelism: int, running: str) -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, parallelism=parallelism))
+    assert shop.running() == running
+
+
+def test_delay_is_the_pause_between_copies_and_none_follows_the_last() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, parallelism=2, delay="30s"))
+    shop.up("web-1", "web-2")
+    shop.later(20)
+    assert shop.waits_for() == ["the end of the delay after here.web-1, here.web-2"]
+    shop.later(11)
+    shop.up("web-3")
+    assert (shop.running(), shop.state) == ("web-1:2 web-2:2 web-3:2", "done")
+
+
+@pytest.mark.parametrize("crashes", [False, True])
+def test_monitor_is_the_time_in_which_one_crash_fails_the_update(crashes: bool) -> None:
+    shop = Shop(web=service())
+    shop.apply(web=service(2, update={"monitor": "60s"}, failure_recovery="one_for_one"))
+    shop.up("web")
+    shop.later(50)
+    assert (shop.running(), shop.waits_for()) == ("web:2", ["the end of the monitoring of here.web"])
+    if crashes:
+        shop.ends("web")
+        shop.up("web")
+        assert "here.web has ended while it was monitored" in shop.row.updates.get().reason
+    shop.later(11)
+    assert (shop.running(), shop.state) == (("web:1", "undone") if crashes else ("web:2", "done"))
+
+
+def test_a_failure_goes_back_by_default_and_the_copy_that_is_down_goes_first() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2))
+    shop.up("web-1")
+    shop.ends("web-2")
+    assert shop.running() == "web-1:2 web-2:1 web-3:1"
+    assert shop.row.reason.startswith("going back to version 1: here.web-2 failed with exit code")
+    shop.up("web-2")
+    shop.up("web-1")
+    assert (shop.running(), shop.told()[-1]) == ("web-1:1 web-2:1 web-3:1", "back at version 1")
+
+
+def test_pause_replaces_nothing_more_until_somebody_decides() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, failure_action="pause"))
+    shop.ends("web-1")
+    shop.later(3600)
+    assert (shop.running(), shop.state) == ("web-2:1 web-3:1", "halted")
+    assert shop.waits_for() == ["somebody to cancel the update, or to apply another version"]
+    shop.wish(update_cancel)
+    shop.up("web-1")
+    assert (shop.running(), shop.state) == ("web-1:1 web-2:1 web-3:1", "cancelled")
+
+
+@pytest.mark.parametrize(
+    ("policy", "state"),
+    [({"failure_action": "continue"}, "rolling"), ({"max_failure_ratio": 0.4}, "undoing")],
+)
+def test_continue_tolerates_every_failure_and_a_ratio_only_its_share(
+    policy: dict[str, Any], state: str
+) -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, **policy))
+    shop.ends("web-1")
+    assert (shop.running(), shop.state) == ("web-2:2 web-3:1", "rolling")
+    shop.ends("web-2")
+    assert shop.state == state
+
+
+def test_the_way_back_follows_rollback() -> None:
+    back = {"parallelism": 0, "order": "start-first"}
+    shop = Shop(web=copies(1, back))
+    shop.apply(web=copies(2, back, parallelism=2))
+    shop.up("web-1", "web-2")
+    shop.wish(update_cancel)
+    assert shop.running() == "web-1:1 web-1:2 web-2:1 web-2:2 web-3:1 web-3:2"
+
+
+def test_a_way_back_that_fails_leaves_what_works_and_says_so() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, parallelism=0))
+    shop.up("web-1", "web-2")
+    shop.ends("web-3")
+    shop.ends("web-3")
+    assert (shop.running(), shop.state, shop.row.status) == ("web-1:2 web-2:2", "undone", states.RUNNING)
+    assert "going back has failed, too" in shop.told()[-1] + shop.row.updates.get().reason
+    shop.apply(web=copies(3, parallelism=0))
+    assert shop.running() == "web-1:3 web-2:3 web-3:3"
+
+
+def test_a_canary_waits_for_promote() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(canary=1, web=copies(2))
+    shop.up("web-1")
+    shop.later(3600)
+    assert (shop.running(), shop.waits_for()) == (
+        "web-1:2 web-2:1 web-3:1",
+        ["somebody to promote or cancel the update"],
+    )
+    assert shop.told()[-1] == "the update to version 2 waits for promote: its canaries are up"
+    shop.wish(update_promote)
+    assert shop.running() == "web-1:2 web-2:2 web-3:1"
+
+
+def test_a_service_waits_for_what_it_depends_on_also_through_one_that_stays() -> None:
+    def version(number: int) -> dict[str, dict[str, Any]]:
+        return {
+            "db": service(number),
+            "api": service(depends_on=["db"]),
+            "web": service(number, depends_on=["api"]),
+        }
+
+    shop = Shop(**version(1))
+    shop.apply(**version(2))
+    assert shop.running() == "api:1 db:1 db:2 web:1"
+    shop.up("db")
+    assert shop.running() == "api:1 db:2 web:1 web:2"
+
+
+def test_a_version_that_only_exits_does_not_replace_a_service() -> None:
+    shop = Shop(web=service())
+    new = service(2)
+    new["execution"]["restart_policy"] = "on-failure"
+    shop.apply(web=new)
+    shop.ends("web", "completed")
+    assert (shop.running(), shop.state) == ("web:1", "undone")
+
+
+def test_a_version_that_never_gets_ready_goes_back_at_its_deadline() -> None:
+    shop = Shop(web=service())
+    shop.apply(web=service(2))
+    shop.later(601)
+    assert (shop.running(), shop.state) == ("web:1", "undone")
+    assert shop.row.updates.get().reason == "not ready within 10 min: here.web had started, but was not up"
