@@ -1,0 +1,221 @@
+"""Updates and take-overs over real sites, with orchestrator, provider, link or engine killed in each phase.
+
+`db` writes the time into its volume, ten times a second. So the volumes tell whether it ever ran twice, also where an
+engine has lost its events.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sqlite3
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import docker
+import pytest
+
+from dmsweb.home import Home
+from dmsweb.testbed import site as machines
+from dmsweb.testbed.state import loaded
+from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, where, written
+from tests.integration.test_across_changes import containers, places
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, BedSite
+
+pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+TICKS = """trap exit TERM; read run _ </proc/uptime
+while :; do read at _ </proc/uptime; echo $run $at >>/data/$FILE; sleep 0.1; done"""
+WHO = ("orchestrator", "provider", "link", "engine")
+INSTANCE = "SELECT 1 FROM deployments_allocation WHERE deployment_id = :key AND "
+# Each query finds a row from the beginning of its phase on.
+UPDATE = {
+    "bids": "SELECT 1 FROM deployments_update WHERE deployment_id = :key",
+    "preparation": INSTANCE + "round > 1 AND desired != 'hold'",
+    "gap": INSTANCE + "round = 1 AND name = 'db' AND desired = 'retire'",
+    "beside": INSTANCE + "round > 1 AND name = 'web' AND desired = 'run'",
+    "hand-over": INSTANCE + "round = 1 AND name = 'web' AND desired = 'retire'",
+}
+TAKE_OVER = {
+    "silence": INSTANCE + "round = 1",
+    "call": INSTANCE + "round > 1 AND desired = 'run'",
+    "start": INSTANCE + "round > 1 AND execution_id != ''",
+}
+PATIENCE_S = 240
+
+
+def cases(phases: dict[str, str]) -> list[tuple[str, str]]:
+    """Return each phase with one victim, and each victim with a phase; with DMS_KILLS=all, every pair."""
+    if os.environ.get("DMS_KILLS") == "all":
+        return [(who, phase) for phase in phases for who in WHO]
+    return [(WHO[n % len(WHO)], list(phases)[n % len(phases)]) for n in range(max(len(WHO), len(phases)))]
+
+
+class Shop:
+    """A deployment of the first site, whose `db` and `web` change with its version, and whose `keep` does not."""
+
+    def __init__(self, bed: Bed, folder: Path) -> None:
+        self.bed, self.home, self._folder = bed, bed.sites[0], folder
+        self.name, self.key = f"shop-{uuid.uuid4().hex[:8]}", ""
+
+    def file(self, version: int, **node: Any) -> str:
+        def service(script: str, version: int, **more: Any) -> dict[str, Any]:
+            environment = [f"VERSION={version}", f"FILE={self.name}.ticks"]
+            return (
+                WEB
+                | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", script], "environment": environment}}
+                | more
+            )
+
+        waits = "trap exit TERM; sleep 900 & wait"
+        data = [{"type": "local", "src": self.name, "mount_destination": "/data"}]
+        allocations = {
+            "db": service(TICKS, version, volume=data),
+            "web": service(waits, version, depends_on=["db"]),
+            "keep": service(waits, 0),
+        }
+        tree = {
+            "version": "V1",
+            "metadata": {"name": self.name},
+            "exclude_peers": [peer_of(self.home)],
+            "allocations": allocations,
+            "nodes": {"n": {"allocations": list(allocations), "peer": peer_of(self.bed.sites[1]), **node}},
+        }
+        return written(self._folder, tree)
+
+    def deploy(self, **node: Any) -> None:
+        self.key = deploy(self.home, self.file(1, **node))["id"]
+        wait_for(self.runs, what="the first tick", timeout_s=60)
+
+    def finds(self, query: str) -> bool:
+        """Ask the orchestrator's database, without a word to the site."""
+        path = Home(self.home.home).path("db", "dms.sqlite3")
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=5)) as link:
+            return link.execute(query, {"key": self.key}).fetchone() is not None
+
+    def reach(self, query: str) -> None:
+        wait_for(partial(self.finds, query), what=query, timeout_s=PATIENCE_S, every_s=0.02)
+
+    def runs(self, *sites: BedSite) -> list[tuple[float, float]]:
+        """Return from when to when each start of `db` has written to the volumes of these sites, or of all."""
+        last: dict[float, float] = {}
+        for site in sites or self.bed.sites:
+            for file in site.home.rglob(f"{self.name}.ticks"):
+                ticks = (line.split() for line in file.read_text().split("\n")[:-1])
+                last |= {float(run): float(at) for run, at in ticks}
+        return sorted(last.items())
+
+    def versions(self, site: BedSite) -> set[str]:
+        """Return the versions that `db` and `web` have on a site."""
+        found = containers(self.bed, self.key)
+        with closing(docker.APIClient(site.docker)) as engine:
+            variables = [
+                engine.inspect_container(found[name][0][1])["Config"]["Env"] for name in ("db", "web")
+            ]
+        return {one for listed in variables for one in listed if one.startswith("VERSION=")}
+
+    def settles(self, *on: BedSite) -> BedSite:
+        """Wait until each allocation runs once, all on one of these sites, and return that."""
+
+        def there() -> BedSite | None:
+            now = places(self.bed, self.key) if status(self.home, self.key) == "Running" else {}
+            return next(
+                (site for site in on if now == {name: [site.name] for name in ("db", "web", "keep")}), None
+            )
+
+        found: BedSite = wait_for(there, what="one of each", timeout_s=PATIENCE_S, every_s=1)
+        return found
+
+    def has_standby(self) -> None:
+        self.reach(
+            INSTANCE
+            + "spare AND desired = 'standby' AND status = 'pending' GROUP BY round HAVING count(prepared_at) = 3"
+        )
+
+
+@pytest.fixture
+def shop(idle: Bed, tmp_path: Path) -> Iterator[Shop]:
+    """Afterwards `db` must not have run twice, and nothing may be left."""
+    before, made = [held(site) for site in idle.sites], Shop(idle, tmp_path)
+    yield made
+    idle.mend()
+    shut(made.home, made.key)
+    wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=120)
+    assert all(one[1] < other[0] for one, other in pairwise(made.runs())), made.runs()
+
+
+def harm(bed: Bed, who: str, provider: BedSite) -> tuple[Callable[[], object], Callable[[], object]]:
+    """Return what does the harm, prepared so far that it takes no time, and what mends it."""
+    victim = bed.sites[0] if who == "orchestrator" else provider
+    plan = next(one for one in loaded(bed.folder).plan.sites if one.name == victim.name)
+    if who == "link":
+        return partial(bed.cli, "partition", f"{bed.sites[0].name}|{provider.name}"), partial(bed.cli, "heal")
+    engine = int((plan.run / "docker.pid").read_text())
+    kill = partial(os.kill, engine, signal.SIGKILL) if who == "engine" else partial(machines.kill, plan)
+    return kill, partial(bed.cli, "start", victim.name)
+
+
+def test_a_standby_takes_over_from_a_primary_that_is_cut_off_and_a_new_one_is_found(shop: Shop) -> None:
+    one, two, three = shop.bed.sites
+    shop.deploy(redundancy=1)
+    shop.has_standby()
+    assert where(one, shop.key) == {"n": peer_of(two), "n-standby-1": peer_of(three)}
+    assert (shop.settles(two), held(three)[1]) == (two, [])
+    shown = one.cli("show", shop.key).stdout
+    assert "n.db~2: prepared to take over" in shown
+    assert "warning: a standby of n will not have what was written to /data of db" in shown
+    shop.bed.cli("partition", f"{one.name},{three.name}|{two.name}")
+    shop.settles(three)
+    assert shop.finds(INSTANCE + "round = 2 AND current")
+    shown = one.cli("show", shop.key).stdout
+    assert "n has 0 of 1 standby" in shown
+    assert "takes over n" in shown
+    shop.bed.mend()
+    shop.has_standby()
+    assert where(one, shop.key) == {"n": peer_of(three), "n-standby-1": peer_of(two)}
+    assert len(shop.runs()) == 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("who", "phase"), cases(UPDATE))
+def test_an_update_ends_with_one_version_whoever_dies(shop: Shop, who: str, phase: str) -> None:
+    one, two, _ = shop.bed.sites
+    shop.deploy()
+    kept, written_before = containers(shop.bed, shop.key)["keep"], shop.runs(two)[0]
+    kill, mend = harm(shop.bed, who, two)
+    shop.bed.cli("slow", f"{one.name}-{two.name}", "100")
+    one.ask("/dms/node/deployment/update", EnsembleID=shop.key, Ensemble=Path(shop.file(2)).read_text())
+    shop.reach(UPDATE[phase])
+    kill()
+    mend()
+    shop.reach("SELECT 1 FROM deployments_deployment WHERE id = :key AND update_id IS NULL")
+    shop.settles(two)
+    done = shop.finds(UPDATE["bids"] + " AND state = 'done'")
+    assert shop.versions(two) == {"VERSION=2" if done else "VERSION=1"}
+    assert who == "engine" or containers(shop.bed, shop.key)["keep"] == kept
+    assert shop.runs(two)[0] >= written_before
+    assert shop.runs(two)[0][0] == written_before[0]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("who", "phase"), cases(TAKE_OVER))
+def test_a_take_over_ends_with_one_primary_whoever_dies(shop: Shop, who: str, phase: str) -> None:
+    one, two, three = shop.bed.sites
+    shop.deploy(redundancy=1)
+    shop.has_standby()
+    kill, mend = harm(shop.bed, who, three)
+    shop.bed.cli("slow", f"{one.name}-{three.name}", "100")
+    shop.bed.cli("kill", two.name, "--machine")
+    shop.reach(TAKE_OVER[phase])
+    kill()
+    mend()
+    wait_for(lambda: shop.runs(three), what="db on the other site", timeout_s=PATIENCE_S, every_s=1)
+    shop.bed.mend()
+    shop.settles(three)
+    shop.has_standby()
+    assert shop.runs(two), "what the primary wrote stays on its machine"
