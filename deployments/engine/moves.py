@@ -183,7 +183,11 @@ def go_back(update: models.Update) -> None:
 def clear_up(deployment: Deployment, update: models.Update) -> None:
     """Delete the copies that an ended move has made superfluous. One that may have the only data stays."""
     holders = {way.holder.pk for way in _ways(deployment, update).values()}
-    for transfer in update.transfers.select_related("source__node", "copy__node", "target"):
+    transfers = list(update.transfers.select_related("source__node", "copy__node", "target").order_by("pk"))
+    if update.state == UpdateState.DONE:
+        # A target that was lost after its start has passed the data on to the next one.
+        holders |= {one.source.node_id for one in transfers if one.source and one.state == TransferState.DONE}
+    for transfer in transfers:
         source, copy = transfer.source, transfer.copy
         arrived = transfer.target_id in holders
         if transfer.state != TransferState.DONE or not arrived:

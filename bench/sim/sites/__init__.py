@@ -9,5 +9,6 @@ What the product does with a database, workers and sockets is modelled:
     orchestrator  a deployment that was submitted: its rounds, and what people wish
     conversation  its talk with one provider
     provider      a job: the wanted part, and the reports
+    volume        the volume of a deployment, and its copies in a move
     faults        machines that die, are cut off, and come back
 """

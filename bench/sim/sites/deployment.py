@@ -145,6 +145,7 @@ class Deployment:
         if self.rows.ended:
             return math.inf
         calm = self.rows.status is Status.RUNNING and not any(node.lost_at for node in self.site.nodes)
+        calm = calm and not any(one.notice for one in self.rows.instances)
         calm = calm and not (lacking(self.rows) or any(one.live for one in self.rows.spares))
         return self.calm_until() if calm else 0.0
 

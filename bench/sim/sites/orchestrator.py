@@ -11,6 +11,7 @@ from typing import Any
 from bench.sim.sites.conversation import Conversation
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.provider import keeps_bids
+from bench.sim.sites.volume import Volume
 from bench.sim.sites.world import Node, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import facts
@@ -19,6 +20,7 @@ from deployments.engine.facts import (
     Bidding,
     Facts,
     Instance,
+    Move,
     Open,
     Part,
     Predecessor,
@@ -27,11 +29,17 @@ from deployments.engine.facts import (
     Waiting,
 )
 from deployments.engine.plan import (
+    Action,
     AskForBids,
+    BeginMove,
     Commit,
+    Conclude,
+    CopyRest,
+    CopyVolumes,
     GoBack,
     Plan,
     Retire,
+    RunBeside,
     Stop,
     StopPredecessors,
     SwitchOver,
@@ -60,6 +68,9 @@ class Orchestrated(Deployment):
         super().__init__(world, site, rows)
         self.predecessors = list(replaces)
         self.conversations: dict[str, Conversation] = {}
+        mounting = (one.node for one in version.values() if one.spec.volumes)
+        self.volume = Volume(self, next(mounting, ""))
+        self.target: Node | None = None  # of the move that somebody has asked for
         self._closes_at: float | None = None  # of the round that is not decided
         self._winners: Mapping[str, Node] = {}
         self.wake()
@@ -102,6 +113,19 @@ class Orchestrated(Deployment):
         else:
             self.advance(Waiting())
 
+    def move_to(self, target: Node | None) -> None:
+        """Move all that runs elsewhere to a node, or everything to any other."""
+        rows, now = self.rows, self.world.now
+        running = (one for one in rows.current.values() if one.live and one.desired is Desired.RUN)
+        if origins := {
+            one.node: one.machine for one in running if target is None or one.machine.id != target.id
+        }:
+            self.do(BeginMove("somebody asks for it", origins))
+            assert self.rows.update is not None
+            self.store(update=replace(self.rows.update, move=Move(origins=origins), changed_at=now))
+            self._closes_at, self.target = None, target
+            self.advance(Waiting())
+
     def promote(self) -> None:
         """Let the update go on beyond its canaries."""
         assert self.rows.update is not None
@@ -112,6 +136,7 @@ class Orchestrated(Deployment):
     def cancel(self) -> None:
         """Go back to the version before the update."""
         self._closes_at = None
+        self.volume.go_back()
         self.do(GoBack("somebody asks for it", UpdateState.CANCELLING))
         self.advance(Waiting())
 
@@ -129,8 +154,15 @@ class Orchestrated(Deployment):
         self.advance(Waiting())
 
     def observe(self, bidding: Bidding = None) -> Facts:
-        """Return the facts, with the open round."""
-        return super().observe(bidding or (None if self._closes_at is None else Open()))
+        """Return the facts, with the open round, the notices that have reached this site, and the copies of a move."""
+        facts = super().observe(bidding or (None if self._closes_at is None else Open()))
+        told = {node.id for node in self.world.nodes.values() if node.notice and node.site.reachable}
+        if told or any(one.notice for one in facts.instances):
+            noticed = (
+                replace(one, notice="it has to leave" * (one.machine.id in told)) for one in facts.instances
+            )
+            facts = replace(facts, instances=tuple(noticed))
+        return replace(facts, update=self.volume.observed(facts.update)) if facts.update else facts
 
     def as_predecessor(self) -> Predecessor:
         """Return what a successor knows of it."""
@@ -141,17 +173,34 @@ class Orchestrated(Deployment):
         """Stop predecessors, ask for bids, and commit."""
         bidding: Bidding = None
         for action in plan.actions:
+            self._follow_move(plan, action)
             if isinstance(action, StopPredecessors):
                 for old in (one for one in self.predecessors if not one.rows.ended):
                     old.stop()
                     old.do(Retire("it is replaced", old.rows.instances))
-            elif isinstance(action, GoBack):
-                self._closes_at = None  # the bids are for another version
+            elif isinstance(action, GoBack | BeginMove):
+                self._closes_at = self.target = None  # the bids are for another version or place
             elif isinstance(action, AskForBids):
                 bidding = self._ask(action, plan.facts.sought)
             elif isinstance(action, Commit):
                 bidding = self._commit(action)
         return bidding
+
+    def _follow_move(self, plan: Plan, action: Action) -> None:
+        update = plan.facts.update
+        if isinstance(action, SwitchOver | RunBeside):
+            self.volume.ran |= action.keys
+        elif update is None or update.move is None:
+            return
+        elif isinstance(action, CopyVolumes):
+            self.volume.copy(update)
+        elif isinstance(action, CopyRest):
+            self.volume.copy_rest()
+        elif isinstance(action, GoBack):
+            self.volume.go_back()
+        elif isinstance(action, Conclude):
+            self.volume.clear_up(update, action.state)
+            self.store(moved_at=self.world.now)
 
     def advanced(self) -> None:
         """Tell the sites whose part has another generation."""

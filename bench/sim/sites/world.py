@@ -34,6 +34,7 @@ class Node:
     on: bool = True
     cut: bool = False  # from its own site
     drained: bool = False
+    notice: bool = False  # its owners want it back soon
     reclaimed: bool = False
     lost_at: datetime | None = None
     silent_since: float | None = None

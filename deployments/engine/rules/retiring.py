@@ -143,7 +143,9 @@ def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     reasons: dict[Instance, str] = {}
     for new in filter(facts.prepared, turns.due(facts, now)):
         for one in turns.in_way(facts, new):
-            why = turns.gap(facts, new) if one.name == new.name else new.gap
+            elsewhere = "its ensemble node changes its machine" * (one.machine.id != new.machine.id)
+            needed = one.name != new.name and one.name in new.in_way
+            why = new.gap if needed else turns.gap(facts, new) or elsewhere
             reasons.setdefault(
                 one, "its successor is prepared" + (f", and {why}" if facts.update and why else "")
             )

@@ -30,11 +30,13 @@ from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST,
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Status, UpdateState
 from deployments.rules.versions import Wanted
-from tests.unit.deployments.engine.any_order import rules, standbys, updates
+from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
 
 # Within a message, a start, a stop, a lease, the patience for a site that starts something, and a commit.
 PAUSES = st.sampled_from([5.0, 0.0, 0.1, 0.5, 1.0, 15.0, 30.0, 45.0, 80.0, 320.0])
+# Within the bids, the first copy, the gap and the start of a move.
+MOMENTS = st.sampled_from([0.1, 2.0, 5.0, 7.0, 9.0, 11.0, 14.0, 45.0])
 WHICH = st.integers(0, 5)
 NAMES = st.sampled_from(list(NODES))
 WEATHERS = st.sampled_from([Weather(), Weather(0.1, 0.2, 0.3), Weather(0.4, 0.3, 0.5)])
@@ -59,6 +61,7 @@ LAUNCHED = (Status.PROVISIONING, Status.RUNNING, Status.UPDATING)
 class AnyOrder(RuleBasedStateMachine):
     """Each input is followed by a pause, in which the sites do what they can."""
 
+    world = Network
     network: Network
     deployment: Orchestrated  # the newest one
 
@@ -85,7 +88,7 @@ class AnyOrder(RuleBasedStateMachine):
         weather: Weather,
         pause_s: float,
     ) -> None:
-        self.network, self.staying = Network(luck, whole=whole), staying
+        self.network, self.staying = self.world(luck, whole=whole), staying
         self.network.weather, self.quiet, self.redundancy = weather, False, redundancy
         self.images = self._seen = 0
         if pin is not None:
@@ -143,7 +146,7 @@ class AnyOrder(RuleBasedStateMachine):
     ) -> None:
         facts = self.deployment.rows
         able = self._may_start() if facts.ended else self.network.home.up and facts.desired is Desired.RUN
-        if able and not self.deployment.predecessors:
+        if able and not (self.deployment.predecessors or facts.move):
             kept = {name: one for name, one in facts.version.items() if name not in changed}
             version = self._version(kept, facts.version.keys() ^ toggled, flaw, policy)
             self.deployment.change_to(version, canary=canary)
@@ -214,7 +217,7 @@ class AnyOrder(RuleBasedStateMachine):
         network.weather = Weather()
         self._pass(0)
         for node in network.nodes.values():
-            node.drained = node.reclaimed = False
+            node.drained = node.notice = node.reclaimed = False
             faults.cut(network, node, off=False)
             faults.power(network, node, on=True)
         # A launch may need its whole deadline to fail, and so may an update and its way back.
@@ -285,7 +288,7 @@ class AnyOrder(RuleBasedStateMachine):
 
     def _check_at_rest(self) -> None:
         self.mend_everything_and_wait()
-        for name in (name for name in vars(AnyOrder) if name.startswith(("rule_", "the_"))):
+        for name in (name for name in dir(self) if name.startswith(("rule_", "the_"))):
             getattr(self, name)()
 
     def _each_step(self, check: Callable[[Step], None]) -> None:
@@ -371,6 +374,33 @@ class AmidChanges(AnyOrder):
         return facts.status is Status.UPDATING or facts.ended or bool(facts.spares)
 
 
+class AmidMoves(AmidChanges):
+    """One deployment, which people move and to which machines give notice."""
+
+    world = moves.WithData
+    network: moves.WithData
+    replace_the_deployment = None
+
+    @precondition(lambda self: self.deployment.rows.update is None)
+    @rule(to=st.none() | WHICH, pause_s=MOMENTS)
+    def move(self, to: int | None, pause_s: float) -> None:
+        if self._takes_wishes():
+            self.deployment.move_to(None if to is None else list(self.network.nodes.values())[to])
+        self._pass(pause_s)
+
+    @rule(which=WHICH, pause_s=MOMENTS)
+    def give_notice(self, which: int, pause_s: float) -> None:
+        node = self._node(which)
+        node.drained = node.notice = True
+        self.deployment.wake()
+        self._pass(pause_s)
+
+    @invariant()
+    def the_promises_of_moves_hold(self) -> None:
+        self.network.nothing_is_lost()
+        self._each_step(moves.the_source_goes_only_when_the_target_is_up)
+
+
 def _calm(facts: Facts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
     return facts.ended or paused or (facts.status is Status.RUNNING and not lacking(facts))
@@ -392,7 +422,7 @@ def _tell(step: Step) -> None:
 @pytest.mark.parametrize(
     "count", [40, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
 )
-@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges])
+@pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves])
 def test_the_engine_keeps_its_rules_in_any_order(machine: type[AnyOrder], count: int) -> None:
     tried = settings(max_examples=count, stateful_step_count=20, suppress_health_check=list(HealthCheck))
     run_state_machine_as_test(seed(20261227)(machine), settings=tried)

@@ -117,19 +117,22 @@ class Network(World):
             return ROUND_S, {}
         winners = {}
         for name in deployment.rows.nodes_of(tuple(names)):
-            only = (
-                self.nodes[homes[name].id]
-                if name in homes
-                else None
-                if deployment.rows.sought
-                else self.pins.get(name)
-            )
-            if not (bidders := [node for node in able if only in (None, node)]):
+            only = self.nodes[homes[name].id] if name in homes else self._tie(deployment, name)
+            if not (
+                bidders := [node for node in able if only in (None, node) and self._admits(deployment, node)]
+            ):
                 return ROUND_S, {}
             # Most work goes to other sites, where more can go wrong.
             weights = [1 if node.site is self.home else 3 for node in bidders]
             winners[name] = self.chance.choices(bidders, weights)[0]
         return ROUND_S, winners
+
+    def _tie(self, deployment: Deployment, node: str) -> Node | None:
+        """Return the only machine that may bid for an ensemble node."""
+        return None if deployment.rows.sought else self.pins.get(node)
+
+    def _admits(self, deployment: Deployment, node: Node) -> bool:
+        return True
 
     def keeps_bid(self, deployment: str, node: Node, names: Sequence[str]) -> bool:
         return node.works and not (node.drained or node.reclaimed)

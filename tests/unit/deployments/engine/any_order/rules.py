@@ -52,7 +52,11 @@ def a_version_leaves_unchanged_instances_alone(step: Step) -> None:
         return
 
     def unchanged(one: Instance) -> bool:
-        return one.name in facts.version and facts.version[one.name].hash == one.hash
+        return (
+            one.name in facts.version
+            and facts.version[one.name].hash == one.hash
+            and not facts.misplaced(one)
+        )
 
     for one in filter(unchanged, stopped_by(step)):
         assert has_cause(step, one) or not one.current, f"{one.key} has not changed, and is stopped"
@@ -144,13 +148,9 @@ def the_status_follows_the_arrows(step: Step) -> None:
 
 
 def wanted_by(step: Step) -> Facts:
-    """Return the facts before a step with the version that it wants, which is another one if it goes back."""
+    """Return the facts before a step with what it wants: it may go back, or begin a move."""
     facts, expected = step.plan.facts.primaries, step.plan.expected
-    return (
-        facts
-        if facts.version is expected.version
-        else replace(facts, version=expected.version, update=expected.update)
-    )
+    return replace(facts, version=expected.version, update=expected.update or facts.update)
 
 
 def time_of(step: Step) -> datetime:

@@ -1,0 +1,89 @@
+"""A network in which `db` really writes to its volume, and what a move promises about that."""
+
+from __future__ import annotations
+
+import itertools
+
+from bench.sim.sites.deployment import Deployment
+from bench.sim.sites.orchestrator import Orchestrated
+from bench.sim.sites.world import Node
+from deployments.engine.facts import Instance
+from deployments.engine.plan import CallUp, Conclude, Plan, RunBeside
+from deployments.rules.states import UpdateState
+from tests.unit.deployments.engine.any_order.network import Network, Step
+
+
+class WithData(Network):
+    """Each start and each end of `db` writes a number. Only a loss lets it go on without what it has written."""
+
+    def __init__(self, seed: int, *, whole: bool) -> None:
+        super().__init__(seed, whole=False)  # a site of an earlier release copies no volume
+        self.missed: list[str] = []  # the instances that began without some of it
+        self._written: frozenset[int] = frozenset()
+        self._numbers = itertools.count()
+        self._beside: set[str] = set()  # the instances that a move has started beside those that they replace
+        self._afresh: set[int] = set()  # the rounds that may have left the volume behind
+
+    @property
+    def shop(self) -> Orchestrated:
+        (one,) = self.home.deployments.values()
+        assert isinstance(one, Orchestrated)
+        return one
+
+    def nothing_is_lost(self) -> None:
+        volume = self.shop.volume
+        assert not self.missed, f"{self.missed} began without data"
+        assert not self._written or self._written in volume.copies.values(), "no machine has all the data"
+
+    def started(self, deployment: Deployment, instance: Instance) -> None:
+        super().started(deployment, instance)
+        if instance.name == "db":
+            node, volume = self.nodes[instance.machine.id], self.shop.volume
+            there = volume.copies.get(node, frozenset())
+            if there != self._written and instance.round not in self._afresh:
+                self.missed.append(instance.key)
+            self._afresh.discard(instance.round)
+            volume.home = node
+            self._written = volume.copies[node] = there | {next(self._numbers)}
+
+    def stopped(self, deployment: Deployment, instance: Instance) -> None:
+        node, copies = self.nodes[instance.machine.id], self.shop.volume.copies
+        if instance.name == "db" and copies.get(node) == self._written:
+            self._written = copies[node] = self._written | {next(self._numbers)}
+
+    def stepped(self, deployment: Deployment, plan: Plan) -> None:
+        super().stepped(deployment, plan)
+        if plan.facts.move:
+            self._beside.update(*(action.keys for action in plan.actions if isinstance(action, RunBeside)))
+        called = (one for action in plan.actions if isinstance(action, CallUp) for one in action.instances)
+        self._afresh |= {one.round for one in called if one.name == "db"}
+
+    def _clash(self, starting: Deployment, new: Instance, other: Deployment, one: Instance) -> bool:
+        if new.name == one.name and max(one, new, key=lambda each: each.round).key in self._beside:
+            return new.name == "db" or new.hash in self.single
+        return super()._clash(starting, new, other, one)
+
+    def _tie(self, deployment: Deployment, node: str) -> Node | None:
+        facts, shop = deployment.rows, self.shop
+        if facts.move and node in facts.move.origins:
+            return shop.target
+        if node != shop.volume.node or facts.sought:
+            return None
+        if facts.update is None and facts.version["db"].redeploy:
+            self._afresh.add(facts.round)
+            return None
+        return shop.volume.home
+
+    def _admits(self, deployment: Deployment, node: Node) -> bool:
+        update = deployment.rows.update
+        leaving = update.move.origins.values() if update and update.move and not update.back else ()
+        return node is self.shop.target or all(one.id != node.id for one in leaving)
+
+
+def the_source_goes_only_when_the_target_is_up(step: Step) -> None:
+    facts = step.plan.facts
+    done = any(isinstance(one, Conclude) and one.state is UpdateState.DONE for one in step.plan.actions)
+    for name, origin in facts.move.origins.items() if done and facts.move else ():
+        there = [one for one in step.plan.expected.primaries.instances if one.node == name]
+        assert not any(one.active and one.machine.id == origin.id for one in there), f"{name} has not left"
+        assert all(one.up for one in step.plan.expected.primaries.active if one in there), f"{name} is not up"
