@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.integration.test_across import WEB, deploy, ensemble, held, peer_of, plan, shut, where, written
+from tests.integration.test_across_changes import containers
+from tests.integration.test_across_updates import applied, lines, settles, spread, version
 from tests.integration.test_volumes_across import two_people_stay_apart
+from tests.support.history import runs_on, twice
 from tests.support.people import Person
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
+from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
 LAST, FIRST = "5627d4a", "8546801"
@@ -57,6 +63,29 @@ def test_each_runs_what_the_other_places(
         assert "which cannot show files: 0.2.0 can" in refused.stderr
     shut(here, key)
     wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
+
+
+def test_an_update_replaces_a_whole_part_of_the_earlier_release_and_goes_back(
+    bed: Bed, tmp_path: Path
+) -> None:
+    here, there = bed.sites
+
+    def file(changed: dict[str, Any]) -> str:
+        tree = spread(n=(there, "ab"), m=(here, "c"))
+        return written(tmp_path, tree | {"allocations": tree["allocations"] | {"a": changed}})
+
+    began, key = time.time(), deploy(here, file(version(1)))["id"]
+    own = containers(bed, key)["c"]
+    plan = applied(here, key, file(version(2)), "--dry-run")["Difference"]["allocations"]
+    assert [one["name"] for one in plan if "earlier release" in one["gap"]] == ["a", "b"]
+    for service, code in ((version(2), 0), (version(3, works=False), 1)):
+        applied(here, key, file(service), "--wait", code=code)
+        settles(bed, key, a=there, b=there, c=here)
+        assert here.cli("exec", key, "a", "--", "sh", "-c", "echo $V").stdout == "2\n"
+    assert containers(bed, key)["c"] == own
+    assert twice(runs_on(there.docker, began, time.time(), f"{LABEL}.allocation")) == []
+    shut(here, key)
+    wait_for(lambda: not lines(there), what="an empty ledger", timeout_s=60)
 
 
 def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, tmp_path: Path) -> None:

@@ -1,0 +1,204 @@
+"""A web application with PostgreSQL is updated while people use it, here and on a provider. Nobody notices."""
+
+from __future__ import annotations
+
+import importlib.metadata
+import json
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import httpx
+import pytest
+import yaml
+
+from tests.e2e.working import onboard_when_free
+from tests.support import postgres_image, shop
+from tests.support.engine import client
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+from tests.support.web_service import web_layer
+from workers.executors.base import LABEL
+from workers.executors.docker.images.base_files import libraries
+
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
+UPDATES = 2
+REQUESTS_PER_S = 50
+WAIT_S = 300
+PACKAGES = (
+    "flask",
+    "werkzeug",
+    "jinja2",
+    "markupsafe",
+    "itsdangerous",
+    "blinker",
+    "psycopg",
+    "psycopg-binary",
+)
+BASE, DATABASE = "dms-test/shop:1", "dms-test/shop-postgres:1"
+DOCKERFILE = f"""FROM {BASE}
+ENV PYTHONPATH=/opt/lib VERSION={{version}}
+{{step}}
+EXPOSE 8000
+CMD ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0", "--no-access-log"]
+"""
+POSTGRES = (
+    "initdb --username=postgres --no-locale --no-sync && echo host all all all trust >>$$PGDATA/pg_hba.conf && "
+    "exec postgres -k /tmp -h 0.0.0.0 -c shared_buffers=8MB -c jit=off"
+)
+HEALTH = ["CMD", "wget", "-qO-", "http://127.0.0.1:8000/health"]
+
+
+@pytest.fixture(scope="module")
+def images() -> Iterator[None]:
+    """Flask with psycopg, and PostgreSQL, both from this machine's own files."""
+    layer = web_layer(shop.__file__)
+    for name in PACKAGES:
+        files = {one: Path(str(one.locate())) for one in importlib.metadata.files(name) or ()}
+        kept = {one: path for one, path in files.items() if one.parts[0] != ".." and one.suffix != ".pyc"}
+        for one, path in kept.items():
+            layer.copy(path, f"opt/lib/{one}")
+        for library in libraries(path for path in kept.values() if path.suffix == ".so"):
+            layer.copy(library)
+    with closing(client()) as engine:
+        engine.api.import_image_from_data(layer.tar(), *BASE.split(":"))
+        postgres_image.build(engine, DATABASE)
+        yield
+        for image in (BASE, DATABASE):
+            engine.images.remove(image, force=True)
+
+
+@pytest.fixture(scope="module")
+def sites(images: None) -> Iterator[tuple[Site, Site]]:
+    """One that has nothing to offer, and one that provides."""
+    with ExitStack() as stack:
+        asking, providing = (stack.enter_context(running_site(migrated=True)) for _ in range(2))
+        onboard_when_free(providing)
+        link = asking.json("invite", "--can", "/dms/deployment", "--want", "/dms/deployment")["Link"]
+        providing.cli("join", link, "--yes")
+        yield asking, providing
+
+
+@dataclass
+class Project:
+    """The compose project in a folder, and the site that it is applied to."""
+
+    site: Site
+    folder: Path
+
+    def apply(self, version: int, *more: str, step: str = "", **web: Any) -> dict[str, Any]:
+        """Apply a version and wait for its end; return what the command prints, with its exit `code`."""
+        size = {"cpus": 0.3, "mem_limit": "256m"}
+        check = {"interval": "1s", "timeout": "10s", "start_period": "2m"}
+        db = {"image": DATABASE, "command": ["sh", "-c", POSTGRES], **size}
+        db["healthcheck"] = {"test": ["CMD", "pg_isready", "-h", "127.0.0.1"], **check}
+        usual = {"build": "web", "depends_on": {"db": {"condition": "service_healthy"}}, **size}
+        usual |= {"restart": "always", "healthcheck": {"test": HEALTH, **check}}
+        services = {"db": db, "web": {key: value for key, value in (usual | web).items() if value}}
+        (self.folder / "web").mkdir(exist_ok=True)
+        (self.folder / "web" / "Dockerfile").write_text(DOCKERFILE.format(version=version, step=step))
+        (file := self.folder / "compose.yaml").write_text(
+            yaml.safe_dump({"name": "shop", "services": services})
+        )
+        done = self.site.cli(
+            "apply", "-f", str(file), "--wait", "--json", *more, check=False, timeout_s=WAIT_S
+        )
+        assert done.stdout, done.stderr
+        return {"code": done.returncode, "told": done.stderr, **json.loads(done.stdout)}
+
+
+@contextmanager
+def ordering(address: str) -> Iterator[list[Future[str]]]:
+    """Send orders at a steady pace, however slow the answers are. Each gives the version that has stored it."""
+    url, over, orders = urlsplit(address), threading.Event(), list[Future[str]]()
+    base = f"http://127.0.0.1:{url.port}"
+    http = httpx.Client(base_url=base, headers={"Host": url.netloc}, trust_env=False, timeout=60)
+
+    def order(number: int) -> str:
+        try:
+            answer = http.post(f"/orders/{number}")
+        except httpx.HTTPError as fault:
+            return f"{time.strftime('%X')} {fault!r}"
+        return (
+            answer.text
+            if answer.is_success
+            else f"{time.strftime('%X')} {answer.status_code} {answer.text[-300:]}"
+        )
+
+    def pace() -> None:
+        began = time.monotonic()
+        for number in count():
+            if over.wait(began + number / REQUESTS_PER_S - time.monotonic()):
+                return
+            orders.append(pool.submit(order, number))
+
+    with http, ThreadPoolExecutor(32) as pool:
+        pacing = pool.submit(pace)
+        try:
+            yield orders
+        finally:
+            over.set()
+            pacing.result()
+
+
+def running(key: str) -> dict[str, list[str]]:
+    """Return the ids of a deployment's running containers, by service."""
+    found: dict[str, list[str]] = {}
+    with closing(client()) as engine:
+        for one in engine.api.containers(filters={"label": f"{LABEL}.deployment={key}"}):
+            name = one["Labels"].get(f"{LABEL}.allocation", "").partition("~")[0].rpartition(".")[2]
+            found.setdefault(name, []).append(one["Id"])
+    return found
+
+
+def bad_versions(project: Project) -> Iterator[tuple[dict[str, Any], str]]:
+    """Apply each version that cannot work; yield what came of it, and words that must say why."""
+    yield project.apply(0, environment={"FAULT": "crash"}), "this version cannot start"
+    check = {"test": HEALTH, "interval": "1s", "retries": 3}
+    yield project.apply(0, environment={"FAULT": "ill"}, healthcheck=check), "unhealthy"
+    yield project.apply(0, build=None, image="dms-test/missing:1", pull_policy="never"), "dms-test/missing:1"
+    yield project.apply(0, step="RUN echo no such package; exit 3"), "no such package"
+    yield project.apply(0, cpus=900), "900 cores needed"
+
+
+@pytest.mark.parametrize("orchestrator", [1, 0], ids=["here", "on a provider"])
+def test_no_request_fails_and_no_order_is_lost(
+    sites: tuple[Site, Site], tmp_path: Path, orchestrator: int
+) -> None:
+    project = Project(site := sites[orchestrator], tmp_path)
+    first = project.apply(1)
+    assert first["code"] == 0, first
+    key, last = first["id"], UPDATES + 1
+    database = running(key)["db"]
+    address = site.json("publish", "shop", "web", "8000", "--to", "everybody")["address"]
+
+    def serves(version: int) -> bool:
+        return next((one.result() for one in reversed(orders) if one.done()), "") == str(version)
+
+    with ordering(address) as orders:
+        for version in range(2, last + 1):
+            done = project.apply(version)
+            assert (done["code"], done["id"]) == (0, key), done
+            wait_for(lambda version=version: serves(version), what=f"an answer of version {version}")
+        wait_for(lambda: len(running(key)["web"]) == 1, what="the end of the former version")
+        good = running(key)
+        for done, words in bad_versions(project):
+            assert (done["code"], done["status"]) == (1, "Running"), done
+            assert words in json.dumps(done)
+            wait_for(lambda: running(key) == good, what="the end of the bad version")
+    answers = [one.result() for one in orders]
+    assert set(answers) <= {str(version) for version in range(1, last + 1)}
+    assert running(key)["db"] == database
+    stored = site.cli(
+        "exec", "shop", "db", "--", "psql", "-Atc", "select number from orders order by 1"
+    ).stdout
+    assert stored.split() == [str(number) for number in range(len(orders))]
+    site.cli("stop", "shop", "--wait")
+    wait_for(lambda: not sites[1].read("/reservations/")["items"], what="an empty ledger")
