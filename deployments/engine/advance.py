@@ -17,10 +17,11 @@ from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Facts, Waiting, Won
 from deployments.engine.observe import observe
-from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations
+from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations, Plan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.standby import lacking
 from deployments.models import Deployment
+from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
 from node.logger.rules.context import about
@@ -75,14 +76,23 @@ def _needs_bids(facts: Facts) -> bool:
     return (placing and (facts.update is None or bool(facts.missing))) or bool(lacking(facts))
 
 
+def _may_commit_late(plan: Plan, bidding: Bidding) -> bool:
+    """Say whether the steps that begin with a plan may commit after they have released or committed other lines."""
+    here = [one for one in plan.facts.instances if not one.site]
+    bids = plan.expected.missing or any(isinstance(action, OnAllocations) for action in plan.actions)
+    return bool(here and bids and bidding != Waiting()) or any(one.resuming for one in here)
+
+
 def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
     """Take steps until the deployment has to wait; return its facts then."""
     facts = None
-    for _ in range(STEPS_MAX):
+    for step in range(STEPS_MAX):
         now = timezone.now()
         plan = reconcile(facts or observe(deployment, now, bidding), now)
         if plan.empty:
             break
+        if not step and _may_commit_late(plan, bidding):
+            lock_for_commits(deployment)
         bidding = apply(deployment, plan, bidder, now) or (bidding if bidding == Waiting() else None)
         # Bids change no instance and no part, so the commit of the winners needs no new look at them.
         only_won = isinstance(bidding, Won) and len(plan.actions) == 1

@@ -18,7 +18,7 @@ from deployments.engine import admission, instances
 from deployments.engine.advance import advance_without_bids, locked
 from deployments.ensemble import parse_document
 from deployments.models import Allocation, Deployment, Job
-from deployments.placement.services.commit import promise_again
+from deployments.placement.services.commit import lock_for_commits, promise_again
 from deployments.remote.messages import AllocateRequest, CommitRequest, PartOf, PartRequest, WantedInstance
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.remote.services import jobs
@@ -162,6 +162,8 @@ def _take_wishes(
         row.pk for key, row in rows.items() if row.spare and key in wishes and not wishes[key].spare
     ]:
         Allocation.objects.filter(pk__in=called).update(spare=False)
+    if len(changes) + bool(again) + (not wishes.keys() <= rows.keys()) > 1:
+        lock_for_commits(deployment)
     for leased, keys in leases.items():
         Allocation.objects.filter(pk__in=keys).update(leased=leased)
     for desired in (one for one in reversed(ORDER) if one in changes):

@@ -69,7 +69,9 @@ def volumes_settle(allocation_ids: Iterable[str], node_ids: Iterable[object]) ->
     """End the charges of these allocations. What they left in volumes then counts by itself."""
     ids = set(allocation_ids)
     busy = Volume.objects.filter(node__in=list(node_ids)).exclude(charges={}).order_by("pk")
-    for row in busy.select_for_update():
+    # Only their own volumes are locked. The end of any other allocation would wait for the rest.
+    charged = [key for key, charges in busy.values_list("pk", "charges") if ids & charges.keys()]
+    for row in busy.filter(pk__in=charged).select_for_update():
         if ids & row.charges.keys():
             row.charges = {name: charge for name, charge in row.charges.items() if name not in ids}
             row.settled_bytes = settled(row.used_bytes, row.charges)

@@ -66,7 +66,8 @@ def images() -> Iterator[None]:
         for one, path in kept.items():
             layer.copy(path, f"opt/lib/{one}")
         for library in libraries(path for path in kept.values() if path.suffix == ".so"):
-            layer.copy(library)
+            if ".." not in library.parts:  # the package has brought the others
+                layer.copy(library)
     with closing(client()) as engine:
         engine.api.import_image_from_data(layer.tar(), *BASE.split(":"))
         postgres_image.build(engine, DATABASE)

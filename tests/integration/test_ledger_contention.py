@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.migrated import tables_give
+from tests.support.races import race
 
 pytestmark = pytest.mark.long
 
@@ -45,3 +46,9 @@ def test_many_threads_on_sqlite(tmp_path: Path) -> None:
 
 def test_twenty_connections_on_postgresql(tmp_path: Path, postgres_url: str) -> None:
     finished(fight(tmp_path, 20, 4, DATABASE_URL=postgres_url))
+
+
+def test_releasing_and_then_committing_does_not_deadlock_on_postgresql(
+    tmp_path: Path, postgres_url: str
+) -> None:
+    race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_url)

@@ -16,8 +16,8 @@ from deployments.bids.rules.request import RequestedNode
 from deployments.models import BidRequest
 from node.machine.rules.resources import Shortage
 from node.machine.rules.succession import NO_PREDECESSORS, Predecessors
-from node.machine.services.ledger import LedgerItem, commit, release
-from node.models import Node, Onboarding, Reservation
+from node.machine.services.ledger import LedgerItem, commit, lock_all, release
+from node.models import Node, Reservation
 
 # The id of an allocation begins with its ensemble's id, so it never begins like this.
 PREFIX = "bid:"
@@ -67,8 +67,6 @@ def bid_unlock(owner: Identity, ensemble_id: str) -> None:
         owner=owner, deployment_id=ensemble_id, allocation_id__startswith=PREFIX
     )
     if rows.exists() or Node.objects.filter(preferences__has_key="lock_bids").exists():
-        # Lock the ledgers before their lines and in the order of `commit.promise`, or the two could deadlock.
-        ledgers = Onboarding.objects.select_for_update(no_key=True).order_by("node_id")
-        list(ledgers.values_list("pk", flat=True))
+        lock_all()  # before their lines, or this could deadlock with a commit
     if ids := list(rows.values_list("allocation_id", flat=True)):
         release(ids)

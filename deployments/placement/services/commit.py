@@ -11,6 +11,7 @@ from typing import Any
 from django.db.models import Max
 from django.utils import timezone
 
+from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import named_ports, needed
 from deployments.bids.services.predecessors import NO_CHANGE, Change, claimant_of
@@ -25,7 +26,7 @@ from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
 from deployments.services.timeline import begun_at
 from deployments.version.selectors import ensemble_in, wanted_in
-from node.machine.services.ledger import Granted, LedgerItem, commit
+from node.machine.services.ledger import Granted, LedgerItem, commit, lock_all
 from node.models import Node
 
 
@@ -107,6 +108,17 @@ class Keys:
 def _keys(deployment: Deployment) -> Keys:
     earlier = deployment.instances.order_by().values_list("name").annotate(Max("attempt"))
     return Keys(deployment, dict(earlier) if deployment.attempt > 1 or deployment.site else {})
+
+
+def lock_for_commits(deployment: Deployment) -> None:
+    """Take the locks of a commit in their order, before a locked deployment releases lines or commits a second time.
+
+    Otherwise it would wait for a ledger with rows in its hand for which the holder of that ledger may wait.
+    """
+    before = Deployment.objects.filter(pk__in=deployment.predecessors).order_by("-created_at")
+    for rows in (before, Identity.objects.filter(pk=deployment.owner_id)):
+        list(rows.select_for_update(no_key=True).values_list("pk", flat=True))
+    lock_all()
 
 
 def commit_again(deployment: Deployment, rows: Sequence[Allocation]) -> None:

@@ -34,6 +34,7 @@ def _endings_of(held: Holdings, ends: Mapping[str, datetime | None], soon: datet
 
     account = held.account
     sharing = set(account.lenders).union(*account.lenders.values())
+    sharing |= {entry.holder for entry in account.of(account.entries) if entry.lenders}
     for entry in account.of(account.entries.keys() - sharing):
         if (at := end_of(entry)) < math.inf:
             yield Ending(at, entry.amount, frozenset(held.ports.get(entry.allocation_id, ())))

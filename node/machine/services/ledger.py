@@ -59,6 +59,7 @@ __all__ = [
     "ledger",
     "lenders_of",
     "lock",
+    "lock_all",
     "release",
 ]  # fmt: skip
 
@@ -289,6 +290,11 @@ def lock(node: Node) -> Onboarding:
     row = offer_of(node)
     assert row is not None
     return row
+
+
+def lock_all() -> None:
+    """Lock the ledgers of all nodes, in the order in which a commit on several of them does."""
+    list(Onboarding.objects.select_for_update(no_key=True).order_by("node_id").values_list("pk", flat=True))
 
 
 def _drop_expired(lines: Any, now: datetime) -> int:

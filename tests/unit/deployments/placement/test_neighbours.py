@@ -12,6 +12,8 @@ from deployments.engine.advance import deployment_advance
 from deployments.engine.fitting import fit_of
 from deployments.models import Allocation, Deployment
 from deployments.placement.services.neighbours import NO_ROOM, PORT, VOLUME
+from deployments.queue.services.endings import endings
+from deployments.queue.services.holdings import holdings_on
 from deployments.quota.services import quota_set
 from node.machine.services import ledger
 from node.models import PortReservation, Reservation
@@ -195,6 +197,17 @@ def test_an_instance_is_placed_again_if_what_it_waits_for_stays_after_all() -> N
     assert standing_by(row, a=service(cores=0.5), c=service(cores=1))["c"].in_way == ["b"]
     assert standing_by(row, b=service(cores=1), c=service(cores=1))["c"].in_way == ["a"]
     finished(row)
+
+
+def test_the_queue_expects_the_room_of_an_update_only_once() -> None:
+    limit = {"max_runtime": "60s"}
+    row = world.submit(world.make_node(), world.make_owner(), tree(web=service(1, cores=2)) | limit)
+    played(row)
+    changed(row, tree(web=service(2, cores=2)) | limit)
+    deployment_advance(row.pk)
+    now = timezone.now()
+    [found] = endings(holdings_on([row.orchestrator], now), now).values()
+    assert (Reservation.objects.count(), sum(one.amount.cpu_centicores for one in found)) == (2, 200)
 
 
 def test_an_instance_that_stands_by_keeps_its_room() -> None:
