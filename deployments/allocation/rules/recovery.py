@@ -118,7 +118,7 @@ def sharers(ensemble: Ensemble, names: Iterable[str]) -> set[str]:
 
 
 def _with_shared(ensemble: Ensemble, names: tuple[str, ...], order: Sequence[str]) -> tuple[str, ...]:
-    return _sorted({*names, *(sharers(ensemble, names) & set(order))}, order)
+    return _sorted({*names, *sharers(ensemble, names)}, order)
 
 
 def scopes(ensemble: Ensemble, name: str, order: Sequence[str]) -> list[Scope]:
@@ -175,4 +175,6 @@ def _below(group: SupervisorSpec) -> set[str]:
 
 
 def _sorted(names: Iterable[str], order: Sequence[str]) -> tuple[str, ...]:
-    return tuple(sorted(names, key=order.index))
+    """Return those of `names` that take part, in their order. One that is on trial or elsewhere may not."""
+    wanted = set(names)
+    return tuple(name for name in order if name in wanted)

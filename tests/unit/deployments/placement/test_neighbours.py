@@ -210,6 +210,17 @@ def test_the_queue_expects_the_room_of_an_update_only_once() -> None:
     assert (Reservation.objects.count(), sum(one.amount.cpu_centicores for one in found)) == (2, 200)
 
 
+def test_an_instance_on_trial_restarts_without_its_neighbours() -> None:
+    row = running(db=service(), web=service(1))
+    new = standing_by(row, db=service(), web=service(2, failure_recovery="one_for_all"))["web"]
+    worked(row)
+    deployment_advance(row.pk)
+    assert world.started(new) and world.ended(new, "exit_code", 1)
+    new.refresh_from_db()
+    assert (new.status, new.restart_at is not None) == ("pending", True)
+    assert [one.stopping for one in row.allocations.all()] == [False, False]
+
+
 def test_an_instance_that_stands_by_keeps_its_room() -> None:
     row = running(web=service(1))
     standing_by(row, web=service(2))
