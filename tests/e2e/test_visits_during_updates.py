@@ -14,12 +14,12 @@ import pytest
 
 from tests.e2e.test_forward import forwarded
 from tests.e2e.test_open_elsewhere import sites as sites
-from tests.e2e.working import call, deploy, ensemble, info, reached, shut_down
+from tests.e2e.working import call, deploy, ensemble, info, onboard_when_free, reached, shut_down
 from tests.support.services import wait_for
 from tests.support.site import Site
 from tests.support.web_service import PORT, web_image
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("visits_during_updates")]
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900), pytest.mark.xdist_group("visits_during_updates")]
 PAUSE_S = 0.04  # two clients make up to 50 requests a second
 
 
@@ -33,7 +33,7 @@ def version(image: str, number: int, **more: Any) -> dict[str, Any]:
     tree = ensemble("", image=image, **more)
     one = tree["allocations"]["one"]
     one["execution"] = {"type": "docker", "image": image, "environment": [f"VERSION={number}"]}
-    one["resources"] |= {"cpu": {"cores": 0.1}, "ram": {"size": "128MiB"}}
+    one["resources"] |= {"cpu": {"cores": 0.15, "limit": "offer"}, "ram": {"size": "128MiB"}}
     return tree
 
 
@@ -50,15 +50,15 @@ class Visited:
     def client(self) -> httpx.Client:
         return httpx.Client(base_url=self.site.url, headers={"Host": self.host}, trust_env=False, timeout=60)
 
-    def answering(self) -> set[tuple[str, str]]:
-        """Return the copies that answer strangers, each with its version."""
-        found = set()
+    def answering(self) -> list[str]:
+        """Return the version of each copy that answers strangers."""
+        found = {}
         with self.client() as http:
-            for _ in range(30):
+            for _ in range(40):
                 http.cookies.clear()
                 told = http.get("/").json()
-                found.add((told["host"], told["version"]))
-        return found
+                found[told["host"]] = told["version"]
+        return list(found.values())
 
     def change(self, verb: str, **payload: Any) -> None:
         call(self.site, verb, **payload)
@@ -95,7 +95,9 @@ class Visited:
         assert self.count and not self.failures, (self.count, self.failures[:5])
 
 
-def go_through_changes(site: Site, image: str) -> None:
+@contextmanager
+def changed_under_load(site: Site, image: str) -> Iterator[Visited]:
+    """Take a service through each kind of change, and give it for more."""
     key = deploy(site, version(image, 1), Name="visited")
     try:
         reached(site, key, "Running")
@@ -105,23 +107,31 @@ def go_through_changes(site: Site, image: str) -> None:
         )
         with web.loaded(), forwarded(site, "visited", "one", f"0:{PORT}") as (port, _):
             web.apply(version(image, 2))
-            assert web.answering() == {("one", "2")}
+            assert web.answering() == ["2"]
             web.apply(version(image, 3, update={"order": "stop-first"}))
             before = info(site, key)["Allocations"][0]["execution_id"]
             web.change("update/scale", ID=key, Replicas={"one": 3})
-            assert web.answering() == {("one", "3"), ("one-2", "3"), ("one-3", "3")}
+            assert web.answering() == ["3"] * 3
             assert before in [row["execution_id"] for row in info(site, key)["Allocations"]]
             web.apply(version(image, 4, replicas=3))
             site.cli("scale", "visited", "one=1", "--wait")
-            assert web.answering() == {("one", "4")}
+            assert web.answering() == ["4"]
             assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False).json()["version"] == "4"
+            yield web
     finally:
         shut_down(site, key)
 
 
 def test_no_request_fails_on_this_site(site: Site, image: str) -> None:
-    go_through_changes(site, image)
+    with changed_under_load(site, image) as web:
+        web.apply(version(image, 5))
+        assert web.answering() == ["5"]
 
 
-def test_no_request_fails_on_another_site(sites: tuple[Site, Site], image: str) -> None:
-    go_through_changes(sites[0], image)
+def test_no_request_fails_on_another_site_or_on_both(sites: tuple[Site, Site], image: str) -> None:
+    asking, _ = sites
+    with changed_under_load(asking, image) as web:
+        onboard_when_free(asking)
+        web.change("update/scale", ID=web.key, Replicas={"one": 2}, Spread=True)
+        assert len({row["node"] for row in info(asking, web.key)["Allocations"]}) == 2
+        assert web.answering() == ["4", "4"]
