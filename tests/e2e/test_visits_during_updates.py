@@ -68,7 +68,7 @@ class Visited:
             return "" if latest == "rolling" else str(latest)
 
         ended = wait_for(state, timeout_s=240, what="the end of the update", every_s=0.5)
-        assert ended == "done", info(self.site, self.key)["Events"][-15:]
+        assert ended == "done", "\n".join(event["text"] for event in info(self.site, self.key)["Events"])
 
     def apply(self, tree: dict[str, Any]) -> None:
         self.change("update", EnsembleID=self.key, Ensemble=json.dumps(tree))
