@@ -112,7 +112,7 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
         third.ask("/dms/node/quota/set", Identity=here.did, Disk="unlimited")
     assert failed.returncode and "quota" in failed.stderr
     wait_for(lambda: not folders(third, "big"), what="the deletion", timeout_s=90)
-    wait_for(lambda: ida.get("/volumes/").json()["count"] == 1, what="the end of its row", timeout_s=90)
+    wait_for(lambda: len(ida.get("/volumes/").json()["items"]) == 1, what="the end of its row", timeout_s=90)
 
 
 @pytest.mark.long

@@ -39,7 +39,7 @@ def on_other_node(node: Node) -> bool:
 def _away(node: Node, why: str = "does not answer") -> Refusal:
     return Refusal(
         "node_away",
-        f"the allocation's node {node.name} {why}",
+        f"the node {node.name} {why}",
         status=503,
         hint=f"{DMS} get nodes shows its state; {DMS} worker on that machine starts it",
     )
