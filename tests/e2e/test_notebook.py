@@ -13,8 +13,9 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from tests.e2e.browser import Visitor, visitor
 from tests.e2e.test_open_elsewhere import sites as sites  # noqa: PLC0414 - a fixture
-from tests.e2e.working import shut_down
+from tests.e2e.working import onboard_when_free, shut_down
 from tests.support.engine import client
+from tests.support.services import wait_for
 from tests.support.site import Site
 from workers.executors.docker.images.base_files import libraries, machine_layer
 
@@ -35,6 +36,11 @@ SAVED = (
     "() => fetch('/api/contents/Untitled.ipynb').then((answer) => answer.text())"
     ".then((text) => text.includes('from the cell'))"
 )
+WRITE = """(name) => fetch(`/api/contents/${name}`, {
+    method: 'PUT',
+    headers: {'X-XSRFToken': document.cookie.match(/_xsrf=([^;]*)/)[1]},
+    body: JSON.stringify({type: 'file', format: 'text', content: name}),
+}).then((answer) => answer.status)"""
 CELL = "open('out.txt', 'w').write('from the cell'); print(6 * 7)"
 
 
@@ -186,3 +192,35 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         click(page.get_by_role("button", name="Shut it down"))
         expect(head.locator(".page-title")).to_contain_text("stopped", timeout=120_000)
     assert len(clicks) <= 12
+
+
+def test_a_notebook_moves_to_another_site_and_back_and_its_colleagues_link_still_opens_it(
+    sites: tuple[Site, Site], browser: Browser, image: str
+) -> None:
+    other, site = sites
+    onboard_when_free(other)
+    try:
+        with visitor(browser, site) as uma, visitor(browser, site) as val:
+            site.cli("team", "add", "moving")
+            site.cli("team", "add", "moving/notebooks")
+            for window, name in ((uma, "uma"), (val, "val")):
+                signed_up(window, name, "deployer")
+                site.cli("team", "member", "moving", name, "member")
+                site.cli("team", "member", "moving/notebooks", name, "deployer")
+            made = deployed(uma, "moving/notebooks")
+            lab = opened(val, made)
+            link, written = lab.url, list[str]()
+            for target in (other, site):
+                written.append(f"before-{len(written)}.txt")
+                assert lab.evaluate(WRITE, written[-1]) == 201
+                site.cli("move", made, "--to", target.document["peer_id"], "--wait", timeout_s=400)
+                assert [path.name for path in target.home.glob(f"work/volumes/*/*/{written[-1]}")] == written[
+                    -1:
+                ]
+                lab.goto(link)
+                for name in written:
+                    expect(lab.locator(".jp-DirListing").get_by_text(name)).to_be_visible(timeout=120_000)
+            wait_for(lambda: not list(other.home.glob("work/volumes/*/*/before-*")), what="the deletion")
+        shut_down(site, made)
+    finally:
+        other.cli("offboard", check=False)

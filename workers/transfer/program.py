@@ -41,6 +41,7 @@ from workers.transfer.listing import (
 from workers.transfer.writer import Writer
 
 ALIVE_S: Final = 1.0
+LOOK_S: Final = 0.005
 PAGE_ENTRIES: Final = 2_000
 PAGE_CHARS: Final = 1 << 20
 # The coarsest clock of a file system. A file that changed within it may change again and keep its stamp.
@@ -111,7 +112,7 @@ class Volume:
                 os._exit(1)
         while not (ended := os.waitpid(child, os.WNOHANG))[0]:
             self._alive()
-            time.sleep(0.005)
+            time.sleep(LOOK_S)
         if ended[1]:
             raise Fault("failed", "the files cannot be brought to the disk")
         return None, b""
@@ -176,10 +177,14 @@ class Receiver(Volume):
         super().__init__(root, alive)
         left, why = document["room"]
         self._writer, self._base = Writer(root, alive, left, why, document["counted"]), document.get("base")
-        try:
-            fcntl.flock(root, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise Fault("busy", "an earlier connection still writes to the copy") from None
+        # The program of the pass before may still be ending.
+        until = time.monotonic() + ALIVE_S
+        while time.monotonic() < until:
+            with suppress(BlockingIOError):
+                fcntl.flock(root, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                return
+            time.sleep(LOOK_S)
+        raise Fault("busy", "an earlier connection still writes to the copy")
 
     def clone(self, _: bytes) -> Frame:
         """Begin with the files of the volume that the copy replaces, so that only what differs from them travels."""
