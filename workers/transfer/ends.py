@@ -82,6 +82,15 @@ class End:
                 self._terminal.write(ALIVE)
             self._take()
 
+    def close_input(self) -> None:
+        """Tell the program that the work is over."""
+        self._busy = True
+        self._terminal.close_input()
+
+    def await_end(self) -> None:
+        """Wait for its end, so that the audit log of its site does not note a broken session."""
+        self._terminal.read()
+
     def _take(self) -> None:
         self._busy = True
         found = frame_from(self._read)

@@ -120,6 +120,10 @@ class Work:
             for end in ends:
                 end.greet()
             yield ends
+            for end in ends:
+                end.close_input()
+            for end in ends:
+                end.await_end()
 
     def catch_up(self) -> None:
         """Run passes until little is left, or until they get no shorter."""

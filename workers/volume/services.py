@@ -27,6 +27,7 @@ from deployments.volume.unnamed import VolumeBusy
 from node.models import Node, Volume
 from node.volume.people import name_parts
 from node.volume.services import (
+    ASIDE,
     volume_back,
     volume_begin,
     volume_gone,
@@ -198,6 +199,8 @@ def _needed(allocation: Allocation, *, incoming: bool) -> Iterator[tuple[Volume,
 
 def volume_remove(row: Volume) -> None:
     """Delete the folder of a volume that was set aside, then its row."""
+    if not row.name.startswith(ASIDE):
+        return  # the next turn sets it aside; it may be a whole copy that has yet to take the place of a volume
     folder = folder_of(settings.DMS_HOME.root, row.folder, row.name)
     left = remove_folder(folder)
     if left and os.geteuid():

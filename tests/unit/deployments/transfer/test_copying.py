@@ -160,6 +160,17 @@ def test_a_volume_stays_whole_until_the_finished_copy_replaces_it(place: Place, 
     assert place.names() == ["backup", "data"]
 
 
+def test_a_finished_copy_is_not_removed_before_it_has_taken_its_place(place: Place) -> None:
+    place.volume("data", "new")
+    place.volume("backup", "old")
+    key = place.ask("copy", Name="data", As="backup", Replace=True)["ID"]
+    for _ in range(2):
+        transfer_work(key)
+    volume_remove(Volume.objects.get(delete_wanted=True))
+    assert place.worked(key).state == TransferState.DONE
+    assert (place.folder("backup") / "notes").read_text() == "new"
+
+
 def test_a_copy_does_not_replace_what_has_begun_to_run_meanwhile(place: Place) -> None:
     place.volume("data", "new")
     place.volume("backup", "old")
