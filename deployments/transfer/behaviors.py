@@ -34,10 +34,10 @@ def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
 def copy_list(call: Call, request: CopyListRequest) -> CopyListResponse:
     """List the copies of the caller's volumes, also those of moves, with their progress."""
     rows = transfers_visible_to(call.invoker).order_by("-pk")
-    if request.id:
-        rows = rows.filter(pk=request.id)
-    page = rows[request.offset :][: request.limit] if request.offset < (total := rows.count()) else []
-    return CopyListResponse(copies=[_item(row) for row in page], total=total)
+    if request.id and not (rows := rows.filter(pk=request.id)):
+        raise not_found("copy", request.id)
+    page = rows[request.offset : request.offset + request.limit]
+    return CopyListResponse(copies=[_item(row) for row in page], total=rows.count())
 
 
 @behavior("/dms/node/volume/copy/cancel", request=CopyCancelRequest, response=CopyItem, changes=True)

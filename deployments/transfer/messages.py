@@ -48,7 +48,7 @@ class CopyListRequest(Message):
     """The copies to list."""
 
     id: int | None = Field(None, alias="ID", ge=1, lt=2**63, description="Only the one with this number.")
-    offset: int = Field(0, alias="Offset", ge=0, lt=2**63)
+    offset: int = Field(0, alias="Offset", ge=0, lt=2**31)
     limit: int = Field(100, alias="Limit", ge=1, le=1_000)
 
 

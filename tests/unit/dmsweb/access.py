@@ -258,7 +258,9 @@ MANAGE: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployment
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
 MANAGE: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<pk>[/]+)/restart/
-OWNER: /dms/node/volume/copy POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
+OWNER: /dms/node/volume/copy /dms/node/volume/copy/cancel /dms/node/volume/copy/list api/v1/transfers/
+OWNER: api/v1/transfers/(?P<pk>[/.]+)/ POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/
+OWNER: POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 TEAM_MANAGE: DELETE:api/v1/volumes/(?P<pk>[/.]+)/
 OWNER: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/

@@ -19,7 +19,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, VmImage
+from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Transfer, VmImage
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
 from deployments.rules.sharing import PATHS, Level
@@ -79,7 +79,10 @@ class Things:
         image = Image.objects.create(
             node=node, owner=bob, brought=True, pulled_for=self.deployment.pk, **named
         )
+        # Requests name it by the same member as a volume.
+        Transfer.objects.create(pk=volume.pk, owner=bob, target=node, name=NAME, state="cancelled")
         keys = {
+            "transfers": str(volume.pk),
             "volumes": str(volume.pk),
             "images": str(image.pk),
             "events": str(DeploymentEvent.objects.filter(deployment=self.deployment).latest("pk").pk),
