@@ -1,4 +1,4 @@
-"""`move`: how much of a volume of 1 GiB in many files travels in the pause of a move to another site.
+"""For the bench `update`: how much of a volume of 1 GiB in many files travels in the pause of a move between sites.
 
 The service rewrites 1 % of the files when it is told to stop, so none of these changes can travel before the pause. The
 figure counts all that the pass reads from both ends: content, lists of files, and hashes.
@@ -34,7 +34,7 @@ def _changing(volume: Path) -> list[bytes]:
     return [file.read_bytes() for file in sorted((volume / "0").iterdir())]
 
 
-def run() -> list[Result]:
+def pause_share() -> Result:
     """Move the service from one site to another. The floor is the part that has changed."""
     with sites(2, docker=True) as (here, there):
         homes = [json.loads((Path(one.home) / "run" / "site.json").read_text()) for one in (here, there)]
@@ -55,4 +55,4 @@ def run() -> list[Result]:
         (copy,) = Path(there.home).glob("work/volumes/*/data.*")
         changed = sum(len(new) for old, new in zip(before, _changing(copy), strict=True) if old != new)
     share, least = (100 * count / move["TotalBytes"] for count in (move["FinalBytes"], changed))
-    return [Result("update-move-pause", share, least, "%", BAR_PERCENT, least >= 1 and share <= BAR_PERCENT)]
+    return Result("update-move-pause", share, least, "%", BAR_PERCENT, least >= 1 and share <= BAR_PERCENT)

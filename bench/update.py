@@ -23,6 +23,7 @@ from typing import Any
 
 import docker
 
+from bench.move import pause_share
 from bench.open import _entered
 from bench.result import Result
 from bench.site import BenchSite
@@ -202,4 +203,5 @@ def run() -> list[Result]:
         Result.at_most(1.0, "update-one", took, usual + NUMBERS.allocation_up_s, "s"),
         Result("update-gap", gap, usual_gap, "s", usual_gap + 1, gap <= usual_gap + 1),
         failed,
+        pause_share(),
     ]
