@@ -29,7 +29,7 @@ from workers.executors.base import LABEL
 from workers.executors.docker.images.base_files import libraries
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
-UPDATES = 2
+UPDATES = 20
 REQUESTS_PER_S = 50
 WAIT_S = 300
 PACKAGES = (
@@ -144,9 +144,12 @@ def ordering(address: str) -> Iterator[list[Future[str]]]:
         pacing = pool.submit(pace)
         try:
             yield orders
+        except BaseException:
+            pool.shutdown(wait=False, cancel_futures=True)  # a slow site may have thousands waiting
+            raise
         finally:
             over.set()
-            pacing.result()
+        pacing.result()
 
 
 def running(key: str) -> dict[str, list[str]]:

@@ -106,6 +106,7 @@ def test_nodes_and_allocations_come_and_go_and_the_others_stay(bed: Bed, tmp_pat
         assert (manifest["nodes"].keys(), len(manifest["allocations"])) == (tree["nodes"].keys(), len(after))
 
 
+@pytest.mark.long
 def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     node = two.read("/nodes/", ordering="created_at")["items"][0]
