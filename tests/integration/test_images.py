@@ -171,6 +171,7 @@ def test_an_image_that_a_start_has_pulled_counts_at_once(
     node: Node, store: Registry, docker_client: DockerClient, rig: Rig
 ) -> None:
     push(docker_client, reference := f"{store.host}/fresh:1", size=SIZE)
+    cleaning.turn(node)  # or the node would take the making of the image for a pull by hand
     stock = cleaning.stock_of(node)
     cleaning.with_room(node, lambda: stock.pull(rig.request(params={"image": reference})))
     assert Image.objects.get(node=node, label=reference).counted_bytes == SIZE

@@ -68,7 +68,7 @@ def _locked(volume: Path) -> Iterator[None]:
     """Let the services of an owner merge one at a time: several may share a volume."""
     folder = seed_of(volume).parent
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    handle = os.open(folder / f".lock-{volume.name}", os.O_RDWR | os.O_CREAT, 0o600)
+    handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(handle, fcntl.LOCK_EX)
         yield

@@ -111,7 +111,11 @@ class Project:
         for row in rows.filter(status="pending").exclude(execution_id=""):
             values_to_start(row)
             return world.started(row)
-        return bool(allocations_up(self.key, self.node.pk, timezone.now() + timedelta(minutes=1)))
+        later, running = (
+            timezone.now() + timedelta(minutes=1),
+            list(rows.values_list("execution_id", flat=True)),
+        )
+        return bool(allocations_up(self.key, self.node.pk, later, running))
 
     def ensemble(self) -> Ensemble:
         return read_given(self.text()).parsed.required()

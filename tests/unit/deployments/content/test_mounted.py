@@ -13,9 +13,9 @@ from deployments.models import Allocation
 from tests.unit.deployments.content.conftest import COMPOSE
 from tests.unit.deployments.content.project import Project
 from workers.files.mounted import bundles_in, merge_back, merge_due, merge_for
-from workers.files.seeds import seed_note, seed_of
+from workers.files.seeds import seed_note
 from workers.files.store import Store
-from workers.volume.folders import owner_folder
+from workers.volume.folders import owner_folder, seed_of
 
 
 class Beside:
