@@ -122,8 +122,8 @@ def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
     demand(request, DIFFERENCE)
     versions = deployment.versions.order_by("-number")
     page = Paginator(selectors.listed(versions), VERSIONS_SHOWN).get_page(request.GET.get("page"))
-    after = _version(deployment, request.GET.get("to")) or deployment.version
-    before = _version(deployment, request.GET.get("from")) or selectors.version_below(after)
+    after = _version(deployment, request.GET.get("after")) or deployment.version
+    before = _version(deployment, request.GET.get("before")) or selectors.version_below(after)
     difference = selectors.difference_between(identity, before, after)
     readable = all(selectors.may_read(identity, one) for one in (before, after) if one)
     context = {

@@ -213,7 +213,7 @@ D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POS
 OP: POST:queue/ POST:account/quota/ POST:nodes/<uuid:pk>/benchmark/ POST:nodes/<uuid:pk>/capability/
 OP: POST:nodes/<uuid:pk>/drain/ POST:nodes/<uuid:pk>/offboard/ POST:nodes/<uuid:pk>/onboard/
 OP: POST:peers/messages/act/ POST:peers/ping/
-A: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
+OP: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
 A: POST:deployments/<str:pk>/share/ POST:nodes/invite/ POST:peers/end/ POST:peers/invitations/<int:pk>/end/
 A: POST:deployments/templates/
 A: POST:nodes/<uuid:pk>/ POST:peers/invite/ POST:peers/join/ POST:people/do/
@@ -272,7 +272,7 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
-OWNER: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
+OWNER: /dms/node/deployment/run deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
 OWNER: /dms/node/deployment/move POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
 SEE: /dms/node/deployment/info/move
 SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/v1/versions/

@@ -132,7 +132,7 @@ def test_a_rollback_is_reviewed_with_a_word_about_volumes(scene: Scene, pages: P
 
 
 @pytest.mark.parametrize(
-    "path", ["rollback/9/", "versions/?to=9", "versions/?from=x", "change/?from=" + "9" * 30]
+    "path", ["rollback/9/", "versions/?after=9", "versions/?before=x", "change/?from=" + "9" * 30]
 )
 def test_a_version_that_is_not_there_is_not_found(pages: Pages, path: str) -> None:
     pages.get(path, 404)
@@ -145,9 +145,9 @@ def test_who_only_sees_a_deployment_gets_no_buttons_and_no_earlier_values(scene:
     scene.ask("share", ID=scene.key, With="bob", Level="see")
     bob = Pages(scene, "bob")
     assert "Update from version 2 to 3" in bob.get()
-    for page in (bob.get(), bob.get("versions/?from=2&to=3"), bob.get("versions/?to=2")):
+    for page in (bob.get(), bob.get("versions/?before=2&after=3"), bob.get("versions/?after=2")):
         assert not any(word in page for word in ("taken-out", "/change/", "/rollback/", 'value="cancel"'))
-    assert "taken-out" in pages.get("versions/?to=2")
+    assert "taken-out" in pages.get("versions/?after=2")
     bob.get("change/?from=2", 403)
 
 
