@@ -29,6 +29,7 @@ services:
     depends_on: [db]
 volumes: {data: }
 """
+pytestmark = pytest.mark.timeout(600)
 SLOW_MS = 180_000
 Look = Callable[[str], None]
 

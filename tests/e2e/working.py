@@ -63,7 +63,7 @@ def leave_nothing(site: Site) -> None:
     for row in site.read("/deployments/", limit=1000)["items"]:
         if row["status"] not in TERMINAL:
             # It may end by itself meanwhile, which refuses this.
-            site.cli("cancel", row["id"], "--wait", check=False)
+            site.cli("shutdown", row["id"], "--wait", check=False)
     site.ask("/dms/node/deployment/prune", All=True, AllOwners=True)
     for volume in site.ask("/dms/node/volume/list")["Volumes"]:
         site.ask("/dms/node/volume/delete", Name=volume["Name"])
