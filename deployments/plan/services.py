@@ -238,8 +238,12 @@ def plan(
     )
     missing, lines = placement.missing, disputes + lines
     reasons = [line(item, peer=node.name) for item in refused]
+    would_queue = not (placement.complete or refused) and queue.can_wait(deployment, config, missing, lines)
     if not placement.complete:
-        reasons += lines + one_machine_reasons(config, missing, lines)
+        # What waits in the queue is not told to split its ensemble node.
+        reasons += lines + (
+            [] if queue_wanted and would_queue else one_machine_reasons(config, missing, lines)
+        )
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
     standbys = _standbys(config, providers if placement.complete else {}, usage, owner, own_site=own_site)
@@ -250,8 +254,7 @@ def plan(
             deployment, config, providers, missing, lines, "; ".join(one.message for one in refused), standbys
         ),
         placeable=placement.complete and not refused,
-        would_queue=not (placement.complete or refused)
-        and queue.can_wait(deployment, config, missing, lines),
+        would_queue=would_queue,
         ahead=ahead.total,
         placements=[placed.document(name, key) for name, key in placement.providers.items()],
         reasons=reasons,

@@ -57,6 +57,7 @@ ACTED_ON = {
     "allocations.*.retry": ("deployments/allocation/rules/recovery.py", "spec.retry"),
     "allocations.*.max_runtime": ("deployments/services/stop.py", "spec__max_runtime"),
     "allocations.*.results": ("workers/files/results.py", "workload.results"),
+    "allocations.*.revision": ("deployments/rules/versions.py", "spec.revision"),
     "allocations.*.replicas": ("deployments/ensemble/copies.py", "spec.replicas"),
     "allocations.*.spread": ("deployments/ensemble/copies.py", ".spread"),
     "allocations.*.copy_of": ("deployments/rules/versions.py", "copy_of"),
