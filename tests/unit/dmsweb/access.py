@@ -272,7 +272,7 @@ TEAM_USE: api/v1/volumes/(?P<pk>[/.]+)/files/content/ volumes/<int:pk>/files/
 TEAM_MANAGE: /dms/node/image/delete /dms/node/volume/delete POST:images/<int:pk>/delete/
 TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
-OWNER: /dms/node/deployment/run deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
+OWNER: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
 OWNER: /dms/node/deployment/move POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
 SEE: /dms/node/deployment/info/move
 SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/v1/versions/
