@@ -173,7 +173,12 @@ def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with nothing but these allocations and their nodes."""
     wanted = set(names)
     nodes = [node.name for node in ensemble.nodes.values() if not wanted.isdisjoint(node.allocations)]
-    return part_of(narrowed(ensemble, wanted, {}), set(nodes))
+    part = part_of(narrowed(ensemble, wanted, {}), set(nodes))
+    alone = {
+        name: replace(spec, depends_on=tuple(other for other in spec.depends_on if other in wanted))
+        for name, spec in part.allocations.items()
+    }
+    return replace(part, allocations=alone)
 
 
 def narrowed(ensemble: Ensemble, names: Collection[str], peers: Mapping[str, str]) -> Ensemble:

@@ -140,6 +140,8 @@ def whole_parts(facts: Facts, now: datetime) -> Iterator[Action]:
 
 def make_way(facts: Facts, now: datetime) -> Iterator[Action]:
     """Retire what cannot run beside a new instance, once that is prepared and its turn has come."""
+    if facts.move and facts.move.volumes and facts.unprepared:
+        return  # all of it pauses together
     reasons: dict[Instance, str] = {}
     for new in filter(facts.prepared, turns.due(facts, now)):
         for one in turns.in_way(facts, new):

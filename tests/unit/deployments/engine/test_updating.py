@@ -12,11 +12,13 @@ from django.db.models import F
 from django.utils import timezone
 
 from deployments.allocation.services.lifecycle import allocation_prepared, claim
+from deployments.bids.services.bidding import demand_of
 from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.changes import update_cancel, update_promote
 from deployments.engine.preview import next_step_of
 from deployments.models import Allocation, Deployment, Update
 from deployments.rules import states
+from deployments.rules.versions import only
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.updating import changed, played, service, tree
@@ -267,3 +269,8 @@ def test_a_version_that_never_gets_ready_goes_back_at_its_deadline() -> None:
     shop.later(601)
     assert (shop.running(), shop.state) == ("web:1", "undone")
     assert shop.row.updates.get().reason == "not ready within 10 min: here.web had started, but was not up"
+
+
+def test_a_provider_can_count_a_service_without_what_it_depends_on() -> None:
+    ensemble, _ = world.parse_or_refuse(tree(db=service(), web=service(depends_on=["db"])))
+    assert len(demand_of(only(ensemble, ["web"])).parts) == 1

@@ -69,7 +69,7 @@ class WithData(Network):
             return shop.target
         if node != shop.volume.node or facts.sought:
             return None
-        if facts.update is None and facts.version["db"].redeploy:
+        if facts.update is None and facts.running_at and facts.version["db"].redeploy:
             self._afresh.add(facts.round)
             return None
         return shop.volume.home
