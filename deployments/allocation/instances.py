@@ -26,5 +26,9 @@ def log_holder(allocation: Allocation, query: LogQuery) -> tuple[Allocation, Log
     earlier = earlier_instances(allocation).filter(attempt__gte=number).select_related("node__identity")
     if number and (holder := earlier.first()):
         return holder, replace(query, attempt=number)
+    if not (allocation.current or query.attempt):
+        # One that was retired while it waited for a restart has a last attempt that never began.
+        begun = allocation.attempts.exclude(started_at=None).order_by("-number")
+        number = begun.values_list("number", flat=True).first() or number
     # The newest attempt that its node or site knows may be one of its successor.
     return allocation, replace(query, attempt=number) if number and not allocation.current else query
