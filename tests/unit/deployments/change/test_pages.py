@@ -167,7 +167,7 @@ def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -
     there = world.make_node()
     Node.objects.filter(pk=there.pk).update(name="<there>")
     assert "&lt;there&gt;" in pages.get("move/")
-    assert "no machine or site is called" in pages.post("move/", 404, to="nowhere").content.decode()
+    assert "Not moved: " in pages.post("move/", 404, to="nowhere").content.decode()
     assert "shop_data" in pages.post("move/", to=there.peer_id).content.decode()
     assert scene.row.update is None
     pages.post("move/", 302, to=there.peer_id, move=1)
