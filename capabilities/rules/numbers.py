@@ -272,7 +272,9 @@ class Numbers(BidNumbers):
     # After an update it needs its ports, too. One that the ensemble does not name is awaited only for so long.
     allocation_any_port_s: float = 30.0
     allocation_port_look_s: float = 0.25
+    # An update goes back when a new instance has ended so often before it was up, or its site has not bid for so long.
     update_early_ends_max: int = 2
+    update_silence_s: float = 60.0
     # Work that has notice to leave a machine tries to move so often.
     move_again_s: float = 300.0
 

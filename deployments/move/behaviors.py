@@ -5,8 +5,6 @@ from __future__ import annotations
 from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from deployments.ensemble.document import ensemble_document
 from deployments.messages import AGREED_SAYS, DeploymentRequest
 from deployments.move.services import Route, deployment_move, route_of
@@ -64,7 +62,7 @@ class MoveResponse(Message):
 class MoveState(Message):
     """The last move of a deployment, with the sums of its volumes."""
 
-    state: str = Field(alias="State", description="That of an update.")
+    state: str = Field(alias="State", description="That of an update; empty if it was never moved.")
     reason: str = Field(alias="Reason", description="Why it waits, or has gone back.")
     failed: str = Field(alias="Failed", description="The instance that did not get ready.")
     total_bytes: int = Field(alias="TotalBytes")
@@ -111,8 +109,7 @@ def deployment_move_state(call: Call, request: DeploymentRequest) -> MoveState:
     """Tell how far the last move of a deployment is."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     if (move := deployment.updates.exclude(origins={}).last()) is None:
-        hint = f"{DMS} move {deployment.pk[:8]} --to MACHINE moves it"
-        raise Refusal("not_found", f"{deployment.name} has not been moved", status=404, hint=hint)
+        return MoveState(state="", reason="", failed="", total_bytes=0, sent_bytes=0, final_bytes=0)
     transfers = list(move.transfers.all())
     return MoveState(
         state=move.state,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Instance, Move, Uncommitted, Unplaced, Update
 from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, Widen
 from deployments.engine.rules import placing, turns, wording
@@ -19,7 +20,7 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
     """Give an update up if one of its instances fails, has no place, or takes too long."""
     if (update := facts.update) is None:
         return
-    bids = facts.bidding
+    bids = None if _unanswered(facts, update, now) else facts.bidding
     if update.move is not None and (verdict := _judge_move(facts, update, update.move)):
         yield verdict
         return
@@ -51,13 +52,19 @@ def judge(facts: Facts, now: datetime) -> Iterator[Action]:
         yield _give_up(facts, update, f"commit refused: {bids.detail}", bids.lines, None)
 
 
+def _unanswered(facts: Facts, update: Update, now: datetime) -> bool:
+    """Say whether a round has failed only because the site that it needs was silent, which may restart just now."""
+    checks = {one["check"] for one in facts.bidding.lines} if isinstance(facts.bidding, Unplaced) else set()
+    patient = now < update.changed_at + timedelta(seconds=NUMBERS.update_silence_s)
+    return patient and checks - {"peer", "volume"} == {"answer"}
+
+
 def _judge_move(facts: Facts, update: Update, move: Move) -> OnUpdate | None:
     if not update.back and move.copying is TransferState.FAILED:
         return GoBack(move.trouble, UpdateState.UNDOING)
     if update.back and isinstance(facts.bidding, Unplaced) and not move.ran_elsewhere:
-        return Conclude(
-            update.reason, GOING_BACK[update.state]
-        )  # the data is at home, and says where it runs
+        # The data is at home, and says where it runs.
+        return Conclude(update.reason, GOING_BACK[update.state])
     return None
 
 
@@ -65,9 +72,8 @@ def _deadline(facts: Facts, update: Update, now: datetime) -> datetime:
     """Return until when the next instance has to be up. Each one that is gives the others time again."""
     moments = [update.changed_at]
     if (move := update.move) is not None:
-        waits_for_task = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE) and turns.copying(
-            facts
-        )
+        copied = move.copying in (TransferState.CAUGHT_UP, TransferState.DONE)
+        waits_for_task = copied and turns.copying(facts)
         moments.append(now if waits_for_task else move.copied_at or update.changed_at)
     for one in facts.on_trial:
         if one.up and one.up_at is not None:

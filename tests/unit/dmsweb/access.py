@@ -170,7 +170,7 @@ TEAM_D: DELETE:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployment
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/start/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/restart/
 TEAM_D: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
-D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
+OP: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/rollback/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/promote/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/
 TEAM_D: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/

@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from deployments.engine.facts import Facts, Instance, Job, Machine, Part, Predecessor
+from deployments.engine.facts import Facts, Instance, Job, Machine, Part, Predecessor, Unplaced, Update
 from deployments.engine.reconcile import reconcile
+from deployments.rules.reasons import complete
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from tests.unit.deployments.engine.any_order.network import NODES, wanted
 
@@ -68,6 +69,17 @@ def test_a_changed_allocation_runs_until_its_successor_is_prepared() -> None:
     assert actions(facts("mail:2 db:1", running("mail"), running("db"))) == ["ask for bids for mail"]
     assert actions(facts("mail:2", running("mail"), new("mail"))) == []
     assert actions(facts("mail:2", running("mail"), new("mail", prepared=True))) == ["retire post.mail"]
+
+
+def test_an_update_waits_a_minute_for_a_provider_that_does_not_answer() -> None:
+    silent = Unplaced(("post",), (complete({"check": "answer", "message": "there did not bid"}),))
+    given = facts("mail:2", running("mail", machine=THERE), status=Status.UPDATING, bidding=silent)
+    update = Update(
+        number=2, previous=1, other=facts("mail:1").version, round=1, patience_s=600, changed_at=NOW
+    )
+    assert actions(replace(given, update=update)) == ["tell the owner"]
+    later = replace(update, changed_at=NOW - timedelta(seconds=61), anywhere=True)
+    assert actions(replace(given, update=later)) == ["go back"]
 
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
