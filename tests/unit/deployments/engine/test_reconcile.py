@@ -79,7 +79,7 @@ def test_an_update_waits_a_minute_for_a_provider_that_does_not_answer() -> None:
     )
     assert actions(replace(given, update=update)) == ["tell the owner"]
     later = replace(update, changed_at=NOW - timedelta(seconds=61), anywhere=True)
-    assert actions(replace(given, update=later)) == ["go back"]
+    assert actions(replace(given, update=later)) == ["go back", "end the update"]
 
 
 def test_a_dropped_allocation_runs_until_the_whole_version_is_prepared() -> None:
