@@ -15,7 +15,7 @@ from deployments.change.outlook import Outlook, demand_price_agreed, outlook_of,
 from deployments.change.scale import change_scaled
 from deployments.change.services import Change, change_apply, change_of, lock
 from deployments.content.services import Counts
-from deployments.engine.changes import update_cancel, update_promote
+from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.messages import DeploymentRequest
 from deployments.models import Deployment, Version
 from deployments.rules import states

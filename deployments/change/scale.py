@@ -10,7 +10,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
-from deployments.engine.changes import refuse_change
+from deployments.engine.update.changes import refuse_change
 from deployments.ensemble import Parsed, parse
 from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
 from deployments.ensemble.model import AllocationSpec, Ensemble

@@ -18,7 +18,7 @@ from deployments.change.rules.difference import Difference, difference
 from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
 from deployments.engine.advance import locked
-from deployments.engine.changes import change_to, refuse_change
+from deployments.engine.update.changes import change_to, refuse_change
 from deployments.engine.wishes import deployment_start
 from deployments.ensemble import Parsed
 from deployments.ensemble.copies import names_adopted

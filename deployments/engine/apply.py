@@ -8,12 +8,13 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.lifecycle import allocations_stop, allocations_write_off, ask_start
 from deployments.allocation.services.uptime import settle_soon
-from deployments.engine import instances, updates
+from deployments.engine import instances
 from deployments.engine import plan as actions
 from deployments.engine.bidding import Bidder
 from deployments.engine.effects import wish_of
 from deployments.engine.facts import Bidding, Facts, Waiting
 from deployments.engine.plan import Action, Plan
+from deployments.engine.update import course
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services import queue
@@ -71,13 +72,13 @@ def _carry_out(deployment: Deployment, facts: Facts, action: Action, now: dateti
         case actions.Explain() if not facts.launching and action.reason not in facts.reason:
             record(deployment, EventKind.RECOVERY, action.reason)
         case actions.OnUpdate():
-            updates.turn(deployment, action, now)
+            course.turn(deployment, action, now)
         case actions.BeginMove():
-            updates.begin_move(deployment, action, now)
+            course.begin_move(deployment, action, now)
         case actions.CopyVolumes() | actions.CopyRest():
-            updates.copy(deployment, action)
+            course.copy(deployment, action)
         case actions.Widen():
-            updates.widen(deployment, action.reason, now)
+            course.widen(deployment, action.reason, now)
         case actions.StopPredecessors():
             _stop_predecessors(deployment, facts, action.reason, now)
         case actions.Fail():

@@ -13,10 +13,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
-from deployments.engine import moves
-from deployments.engine.facts import Bidding, Facts, Machine, Open, Uncommitted, Unplaced, Waiting, Won
+from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
+from deployments.engine.subjects import Machine
+from deployments.engine.update import moves
 from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
 from deployments.placement.services.choice import round_decide

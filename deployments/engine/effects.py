@@ -8,7 +8,8 @@ from datetime import datetime
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import plan
-from deployments.engine.facts import Facts, Instance, Move, Part, Unplaced, Update, Waiting
+from deployments.engine.facts import Facts, Unplaced, Waiting
+from deployments.engine.subjects import Instance, Move, Part, Update
 from deployments.remote.rules.parts import begins, state_after_wish
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, PartState, TransferState, written_off

@@ -12,9 +12,10 @@ from django.db import transaction
 from deployments.bids.services.predecessors import Change
 from deployments.engine.bidding import change_in, pinned, request_in
 from deployments.engine.effects import after
-from deployments.engine.facts import Facts, Update
+from deployments.engine.facts import Facts
 from deployments.engine.observe import observe
 from deployments.engine.rules import placing, retiring
+from deployments.engine.subjects import Update
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.placement.services.choice import Priced

@@ -7,13 +7,14 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
-from deployments.engine.facts import Facts, Instance, Machine, Part, Unplaced, Won
+from deployments.engine.facts import Facts, Unplaced, Won
 from deployments.engine.plan import Action, AskForBids, Commit, names_of
 from deployments.engine.reconcile import reconcile
 from deployments.engine.rules import standby, turns
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.wording import place_of
+from deployments.engine.subjects import Instance, Machine, Part
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
 
 # Each step reads all instances, and a chain of dependencies takes one step for each of them.

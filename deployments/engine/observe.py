@@ -19,8 +19,9 @@ from deployments import models
 from deployments.allocation.rules.health import UNREADY, Unwaited
 from deployments.allocation.services.health import unwaited
 from deployments.allocation.services.uptime import trouble_of
-from deployments.engine.facts import Bidding, Facts, Instance, Job, Machine, Open, Part, Predecessor, Trouble
-from deployments.engine.updates import moved_at, update_of
+from deployments.engine.facts import Bidding, Facts, Open, Trouble
+from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor
+from deployments.engine.update.course import moved_at, update_of
 from deployments.models import Deployment
 from deployments.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines

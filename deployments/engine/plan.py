@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
-from deployments.engine.facts import Facts, Instance, Machine
+from deployments.engine.facts import Facts
+from deployments.engine.subjects import Instance, Machine
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import UpdateState

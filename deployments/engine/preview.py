@@ -10,11 +10,12 @@ from django.db import transaction
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.rounds import changes_parts
 from deployments.engine.bidding import Bidder, machine_of, won_by
-from deployments.engine.facts import Facts, Part, Unplaced, Won
+from deployments.engine.facts import Facts, Unplaced, Won
 from deployments.engine.forecast import forecast, waits_for
 from deployments.engine.observe import observe, predecessors_of
 from deployments.engine.plan import Action
 from deployments.engine.reconcile import reconcile
+from deployments.engine.subjects import Part
 from deployments.ensemble import levels
 from deployments.messages import NextStep, PlannedAction
 from deployments.models import Deployment

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from deployments.ensemble.binding import Listeners
-from deployments.ensemble.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.graph import Cycle, levels_of
+from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
 from deployments.ensemble.model import Ensemble, NodeSpec, PortSpec

@@ -13,7 +13,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.change.services import lock
-from deployments.engine.changes import move_to, refuse_move, running_on
+from deployments.engine.update.changes import move_to, refuse_move, running_on
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import Ensemble

@@ -14,7 +14,7 @@ from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules import health
-from deployments.ensemble.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
+from deployments.ensemble.members.endpoint import Endpoint, EndpointFault, http_endpoint, own_names
 from deployments.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import TookTooLong

@@ -11,10 +11,11 @@ from bench.sim.sites.worker import Worker
 from bench.sim.sites.world import Alarm, Site, World
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.effects import after
-from deployments.engine.facts import Bidding, Facts, Instance, Predecessor, Waiting
+from deployments.engine.facts import Bidding, Facts, Waiting
 from deployments.engine.plan import Action, Plan, WriteOff
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules.standby import lacking
+from deployments.engine.subjects import Instance, Predecessor
 from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.states import Desired, Status
 

@@ -16,18 +16,7 @@ from bench.sim.sites.world import Node, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine import facts
 from deployments.engine.effects import with_wish
-from deployments.engine.facts import (
-    Bidding,
-    Facts,
-    Instance,
-    Move,
-    Open,
-    Part,
-    Predecessor,
-    Unplaced,
-    Update,
-    Waiting,
-)
+from deployments.engine.facts import Bidding, Facts, Open, Unplaced, Waiting
 from deployments.engine.plan import (
     Action,
     AskForBids,
@@ -44,6 +33,7 @@ from deployments.engine.plan import (
     StopPredecessors,
     SwitchOver,
 )
+from deployments.engine.subjects import Instance, Move, Part, Predecessor, Update
 from deployments.ensemble.model import COMPLETED
 from deployments.remote.rules.leases import SILENT
 from deployments.rules.states import AllocationStatus, Desired, PartState, UpdateState
@@ -88,7 +78,7 @@ class Orchestrated(Deployment):
         self.advance(Waiting())
 
     def change_to(self, version: Mapping[str, Wanted], *, canary: int = 0) -> None:
-        """Want another version, as `deployments.engine.changes` does."""
+        """Want another version, as `deployments.engine.update.changes` does."""
         rows = self.rows
         previous, since = rows.version, rows.round
         if rows.update is not None:

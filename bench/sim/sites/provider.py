@@ -14,9 +14,10 @@ from typing import Any
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Alarm, Site, World, seconds
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine import facts
-from deployments.engine.facts import Facts, Instance
+from deployments.engine import subjects
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Fail, Plan, Prepare, Retire, RunBeside, Stop, SwitchOver
+from deployments.engine.subjects import Instance
 from deployments.remote.rules.believing import JobReport
 from deployments.remote.rules.wishes import ORDER, starts_again, wish_taken
 from deployments.rules.failures import Cause
@@ -67,7 +68,7 @@ class Job(Deployment):
         self, world: World, site: Site, key: str, home: Site, hear: Callable[[Report], Heard]
     ) -> None:
         now = world.now
-        job = facts.Job(whole=site.whole, confirmed_at=now)
+        job = subjects.Job(whole=site.whole, confirmed_at=now)
         times: dict[str, Any] = {"changed_at": now, "begun_at": now, "deadline_at": now}
         super().__init__(world, site, Facts(id=key, version={}, job=job, status=Status.COMMITTING, **times))
         self.epoch = self.generation = self._sequence = self._tries = 0
@@ -77,7 +78,7 @@ class Job(Deployment):
         self._next_at = 0.0
 
     @property
-    def terms(self) -> facts.Job:
+    def terms(self) -> subjects.Job:
         """Its lease and its commit."""
         assert self.rows.job is not None
         return self.rows.job

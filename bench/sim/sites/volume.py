@@ -1,4 +1,4 @@
-"""The volume of a deployment and its copies, as `deployments.engine.moves` and the transfers treat them."""
+"""The volume of a deployment and its copies, as `deployments.engine.update.moves` and the transfers treat them."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from bench.sim.sites.world import Node
-from deployments.engine.facts import Update
+from deployments.engine.subjects import Update
 from deployments.rules.states import TransferState, UpdateState
 
 if TYPE_CHECKING:

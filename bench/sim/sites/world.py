@@ -14,8 +14,8 @@ from uuid import UUID
 from bench.sim.links import WORLD
 from bench.sim.loop import Loop
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Instance, Machine
 from deployments.engine.plan import Plan
+from deployments.engine.subjects import Instance, Machine
 
 if TYPE_CHECKING:
     from bench.sim.sites.deployment import Deployment

@@ -6,12 +6,13 @@ from collections.abc import Iterator
 from datetime import datetime
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Instance, Job, Uncommitted, Unplaced
+from deployments.engine.facts import Facts, Uncommitted, Unplaced
 from deployments.engine.plan import Action, Discard, Fail, Retire, Stop, WriteOff
 from deployments.engine.rules import placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.parts import awaited
 from deployments.engine.rules.retiring import may_move
+from deployments.engine.subjects import Instance, Job
 from deployments.rules.failures import ENDED_THERE, Cause
 from deployments.rules.reasons import not_placed, too_late
 from deployments.rules.states import WANTED, AllocationStatus, Desired, Status

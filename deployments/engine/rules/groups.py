@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable
 from typing import TypeVar
 
-from deployments.engine.facts import Instance
+from deployments.engine.subjects import Instance
 
 Key = TypeVar("Key", bound=Hashable)
 

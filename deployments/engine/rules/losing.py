@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Instance, Machine, Part
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, MarkLost, WriteOff
 from deployments.engine.rules.groups import grouped
+from deployments.engine.subjects import Instance, Machine, Part
 from deployments.remote.rules.leases import patience
 from deployments.rules.failures import Cause
 from deployments.rules.states import Desired

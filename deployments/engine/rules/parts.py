@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Part
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, LiftLease, Release
+from deployments.engine.subjects import Part
 from deployments.rules.states import Desired, PartState
 
 

@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Machine, Open, Uncommitted, Unplaced, Won
+from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Won
 from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain, StopPredecessors
 from deployments.engine.rules.parts import awaited
+from deployments.engine.subjects import Machine
 from deployments.rules.reasons import queued_for, sentence
 from deployments.rules.states import Desired, Status
 from node.pages.rules.formats import count

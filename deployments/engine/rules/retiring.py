@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from datetime import datetime
 
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Action, Discard, Drop, Explain, Retire
 from deployments.engine.rules import turns, wording
 from deployments.engine.rules.groups import grouped
+from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
 

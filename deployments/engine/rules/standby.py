@@ -10,11 +10,12 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from datetime import datetime
 
-from deployments.engine.facts import Facts, Instance, Open, Uncommitted, Unplaced, Waiting, Won
+from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import Action, AskForBids, CallUp, Commit, Discard, Explain, Prepare, Retire
 from deployments.engine.rules import placing, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.rules.retiring import may_move
+from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.reasons import Line
 from deployments.rules.states import Desired, Status

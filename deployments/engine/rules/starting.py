@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterator
 from datetime import datetime
 
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
 from deployments.engine.plan import (
     Action,
     Prepare,
@@ -20,6 +20,7 @@ from deployments.engine.plan import (
 )
 from deployments.engine.rules import turns
 from deployments.engine.rules.groups import grouped
+from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, TransferState
 

@@ -6,7 +6,8 @@ from collections import Counter
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
+from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE, AllocationType
 from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState

@@ -6,10 +6,11 @@ from collections.abc import Iterator
 from datetime import datetime, timedelta
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.engine.facts import Facts, Instance, Move, Uncommitted, Unplaced, Update
+from deployments.engine.facts import Facts, Uncommitted, Unplaced
 from deployments.engine.plan import Action, Conclude, GoBack, OnUpdate, Pause, Widen
 from deployments.engine.rules import placing, turns, wording
 from deployments.engine.rules.retiring import may_move
+from deployments.engine.subjects import Instance, Move, Update
 from deployments.ensemble.model import PAUSE
 from deployments.rules.reasons import Line, not_placed
 from deployments.rules.states import GOING_BACK, AllocationStatus, Desired, TransferState, UpdateState

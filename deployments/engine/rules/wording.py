@@ -6,7 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from deployments.engine.facts import Facts, Instance, Machine, Update
+from deployments.engine.facts import Facts
+from deployments.engine.subjects import Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
 from deployments.rules.reasons import Line, complete, sentence
 from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from deployments.ensemble import fragments, units
-from deployments.ensemble.endpoint import MAX_PORT
+from deployments.ensemble.members.endpoint import MAX_PORT
 from deployments.ensemble.members.fields import Fields, Shape, fields, read_duration, text_of
 from deployments.ensemble.members.surroundings import MEMBERS as SURROUNDINGS
 from deployments.ensemble.members.surroundings import matching, read_surroundings

@@ -6,7 +6,7 @@ import re
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble import fragments
-from deployments.ensemble.endpoint import MAX_PORT, EndpointFault, http_endpoint, own_names
+from deployments.ensemble.members.endpoint import MAX_PORT, EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields, Shape, read_duration
 from deployments.ensemble.model import (
     CHECKS,

@@ -10,7 +10,7 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.engine.changes import running_on
+from deployments.engine.update.changes import running_on
 from deployments.pages.change.views import allowed
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import invoke

@@ -10,7 +10,7 @@ from django.utils import timezone
 
 from deployments.allocation.services.lifecycle import allocation_prepared, claim
 from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.changes import change_to
+from deployments.engine.update.changes import change_to
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED
 from deployments.version.services import next_number, version_create

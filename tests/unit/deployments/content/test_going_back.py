@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import Numbers
 from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.changes import update_cancel
+from deployments.engine.update.changes import update_cancel
 from deployments.ensemble.members.container import bundles_of
 from deployments.files.services import files_in_use, files_kept, store_of
 from deployments.image.kept import image_ran, image_to_run, images_kept_on, images_running

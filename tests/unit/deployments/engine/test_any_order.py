@@ -24,8 +24,9 @@ from hypothesis.stateful import (
 from bench.sim.sites import faults
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Flaw, Node, Weather
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
 from deployments.engine.rules.standby import lacking
+from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.rules.failures import Cause
 from deployments.rules.states import AllocationStatus, Desired, Status, UpdateState

@@ -7,8 +7,9 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import UUID
 
-from deployments.engine.facts import Facts, Instance, Job, Machine, Part, Predecessor, Unplaced, Update
+from deployments.engine.facts import Facts, Unplaced
 from deployments.engine.reconcile import reconcile
+from deployments.engine.subjects import Instance, Job, Machine, Part, Predecessor, Update
 from deployments.rules.reasons import complete
 from deployments.rules.states import AllocationStatus, Desired, PartState, Status
 from tests.unit.deployments.engine.any_order.network import NODES, wanted

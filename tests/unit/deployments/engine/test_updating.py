@@ -14,8 +14,8 @@ from django.utils import timezone
 from deployments.allocation.services.lifecycle import allocation_prepared, claim
 from deployments.bids.services.bidding import demand_of
 from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.changes import update_cancel, update_promote
 from deployments.engine.preview import next_step_of
+from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.models import Allocation, Deployment, Update
 from deployments.rules import states
 from deployments.rules.versions import only

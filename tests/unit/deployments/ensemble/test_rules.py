@@ -8,8 +8,8 @@ import pytest
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble import levels, parse, parse_document
 from deployments.ensemble.document import allocation_document, ensemble_document
-from deployments.ensemble.endpoint import Endpoint, http_endpoint, own_names
 from deployments.ensemble.manifest import allocation_id, allocation_manifest
+from deployments.ensemble.members.endpoint import Endpoint, http_endpoint, own_names
 from deployments.ensemble.model import HealthcheckSpec, RestartSpec
 from tests.unit.deployments import world
 

@@ -11,7 +11,7 @@ from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance, locked
-from deployments.engine.changes import update_cancel
+from deployments.engine.update.changes import update_cancel
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
 from deployments.models import Deployment, Transfer
 from deployments.move.services import deployment_move

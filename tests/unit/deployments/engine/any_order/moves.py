@@ -7,8 +7,8 @@ import itertools
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import Node
-from deployments.engine.facts import Instance
 from deployments.engine.plan import CallUp, Conclude, Plan, RunBeside
+from deployments.engine.subjects import Instance
 from deployments.rules.states import UpdateState
 from tests.unit.deployments.engine.any_order.network import Network, Step
 

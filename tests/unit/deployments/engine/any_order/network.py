@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from bench.sim.sites.deployment import Deployment
 from bench.sim.sites.world import Flaw, Node, World
-from deployments.engine.facts import Instance, Machine
 from deployments.engine.plan import Plan
+from deployments.engine.subjects import Instance, Machine
 from deployments.ensemble.model import COMPLETED, STARTED, AllocationSpec, UpdateSpec, VolumeSpec
 from deployments.rules.versions import Wanted
 

@@ -8,11 +8,12 @@ from datetime import datetime, timedelta
 
 from bench.sim.sites.orchestrator import Orchestrated
 from bench.sim.sites.world import BEGIN, Flaw
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
 from deployments.engine.plan import OnAllocations, Plan, StopPredecessors
 from deployments.engine.reconcile import STEPS_MAX, reconcile
 from deployments.engine.rules import standby
 from deployments.engine.rules.retiring import may_move
+from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
 from deployments.rules.states import ARROWS, AllocationStatus, Desired, PartState, Status, UpdateState
 from tests.unit.deployments.engine.any_order.network import Network, Step

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from deployments.engine.facts import Facts, Instance
+from deployments.engine.facts import Facts
 from deployments.engine.plan import Conclude, OnAllocations
+from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE
 from deployments.rules.states import AllocationStatus, Desired, UpdateState
 from tests.unit.deployments.engine.any_order.network import COPIES, Step

@@ -13,8 +13,9 @@ from capabilities.rules.numbers import NUMBERS
 from deployments import models
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import round_end
-from deployments.engine import moves, plan
-from deployments.engine.facts import Update
+from deployments.engine import plan
+from deployments.engine.subjects import Update
+from deployments.engine.update import moves
 from deployments.models import Deployment, Version
 from deployments.open.publishing import publications_follow
 from deployments.rules.events import EventKind

@@ -14,7 +14,7 @@ from uuid import UUID
 
 from capabilities.rules.refusal import Refusal
 from deployments import models
-from deployments.engine.facts import Machine, Move
+from deployments.engine.subjects import Machine, Move
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Transfer
 from deployments.rules.events import EventKind

@@ -11,9 +11,9 @@ from datetime import datetime
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.engine import updates
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.plan import OnUpdate
+from deployments.engine.update import course
 from deployments.engine.wishes import deployment_start
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.open.publishing import publications_follow
@@ -47,8 +47,8 @@ def change_to(
         previous, since = before.previous_id, before.round
         # One that has failed keeps saying so.
         ending = GOING_BACK.get(UpdateState(before.state), UpdateState.SUPERSEDED)
-        updates.turn(deployment, OnUpdate(before.reason, ending), now)
-    updates.want(deployment, version, now)
+        course.turn(deployment, OnUpdate(before.reason, ending), now)
+    course.want(deployment, version, now)
     text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
     record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
     ended = deployment.status in states.TERMINAL
@@ -64,7 +64,7 @@ def change_to(
             patience_s=deadline_seconds(deadline_s),
             origins=_keys(_tied_elsewhere(deployment)),
         )
-        updates.begin(deployment, begun, now)
+        course.begin(deployment, begun, now)
     else:
         publications_follow(deployment)
     if ended and not watched and not deployment.only_tasks:
@@ -126,8 +126,8 @@ def move_to(
         origins=_keys(origins),
         target=target,
     )
-    updates.want(deployment, version, now)
-    updates.begin(deployment, move, now)
+    course.want(deployment, version, now)
+    course.begin(deployment, move, now)
     record(deployment, EventKind.UPDATE, f"{mover.name} moves {', '.join(origins)}"[:1000], actor=mover.did)
     _follow(deployment)
 
@@ -179,14 +179,14 @@ def update_promote(deployment: Deployment, *, actor: str, name: str, now: dateti
             hint=f"apply another version, or go back: {DMS} cancel {deployment.pk[:8]}",
         )
     deployment.updates.filter(pk=update.pk).update(canary=0)
-    updates.turn(deployment, OnUpdate(f"promoted by {name}", UpdateState.ROLLING), now, actor)
+    course.turn(deployment, OnUpdate(f"promoted by {name}", UpdateState.ROLLING), now, actor)
     _follow(deployment)
 
 
 def update_cancel(deployment: Deployment, *, actor: str, name: str, now: datetime) -> None:
     """Go back to the version before the update. One that goes back already is left alone."""
     if _under_way(deployment).state not in GOING_BACK:
-        updates.turn(deployment, OnUpdate(f"asked for by {name}", UpdateState.CANCELLING), now, actor)
+        course.turn(deployment, OnUpdate(f"asked for by {name}", UpdateState.CANCELLING), now, actor)
         _follow(deployment)
 
 

@@ -1,0 +1,208 @@
+"""The things of which the engine has facts: machines, instances, parts on other sites, and an update."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from uuid import UUID
+
+from deployments.allocation.rules.health import ready
+from deployments.rules.reasons import Line
+from deployments.rules.states import (
+    ALLOCATION_TERMINAL,
+    GOING_BACK,
+    WANTED,
+    AllocationStatus,
+    Desired,
+    HealthState,
+    PartState,
+    TransferState,
+    UpdateState,
+)
+from deployments.rules.versions import Wanted
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machine:
+    """A node that has instances. Only a node of this site is ever lost, offline or reclaimed here; see `Part`."""
+
+    id: UUID
+    name: str
+    site: str = ""  # the DID of its site; empty for this one
+    lost_at: datetime | None = None
+    offline: bool = False  # its worker has stopped on request
+    reclaimed: bool = False  # the notice of its drain is over, or its hours for this guest are
+    draining: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Instance:
+    """One allocation on one machine."""
+
+    key: str
+    name: str
+    node: str  # its ensemble node
+    machine: Machine
+    round: int  # the bidding round that placed it
+    hash: str  # of what it runs
+    level: int = 0
+    awaited_to_end: bool = False
+    redeploy: bool = False  # it gets another place when its machine is lost, as its own version says
+    fenced: bool = False  # a node of this site ends it when it is cut off
+    current: bool = True  # the allocation's id means this instance
+    spare: bool = False  # it belongs to a standby, and has not been called up
+    in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
+    gap: str = ""  # why
+    notice: str = ""  # why it has to leave its machine soon
+
+    desired: Desired
+    desired_attempt: int = 0  # above `attempt`: it is to start again
+    leased: bool = False  # its site ends it when it hears nothing of the orchestrator
+    generation: int = 0  # of its part, when its wish last changed
+
+    status: AllocationStatus = AllocationStatus.PENDING
+    attempt: int = 0
+    begun: bool = False  # its node was asked for an attempt
+    prepared: bool = False
+    up_at: datetime | None = None
+    health: str = HealthState.NONE
+    health_detail: str = ""
+    early_ends: int = 0
+    progress: str = ""
+    cause: str = ""
+    detail: str = ""
+    exit_code: int | None = None
+
+    def __str__(self) -> str:
+        return f"{self.node}.{self.name}"
+
+    @property
+    def site(self) -> str:
+        """The DID of the site that runs it; empty for this one."""
+        return self.machine.site
+
+    @property
+    def live(self) -> bool:
+        """Whether it runs, or may do so at any moment."""
+        return self.status not in ALLOCATION_TERMINAL
+
+    @property
+    def resuming(self) -> bool:
+        """Whether it has ended, and somebody has asked to start it again."""
+        return not self.live and self.desired is Desired.RUN and self.desired_attempt > self.attempt
+
+    @property
+    def active(self) -> bool:
+        """Whether it is wanted and has not ended for good."""
+        return (self.live and self.desired in WANTED) or self.resuming
+
+    @property
+    def new(self) -> bool:
+        """Whether it has yet to be told to run."""
+        return self.desired in (Desired.HOLD, Desired.STANDBY)
+
+    @property
+    def beside(self) -> bool:
+        """Whether it runs beside the instance that it is to replace."""
+        return self.desired is Desired.RUN and not self.current
+
+    @property
+    def up(self) -> bool:
+        """Whether it has shown that it works: it is healthy, has run for some moments, or has completed.
+
+        One that completes beside a service which still runs is no successor for that.
+        """
+        running = self.status is AllocationStatus.RUNNING and self.up_at is not None and self.ready
+        return running or (self.status is AllocationStatus.COMPLETED and not self.beside)
+
+    @property
+    def retired(self) -> bool:
+        """Whether it will never run again, once it has stopped."""
+        return self.desired is Desired.RETIRE
+
+    @property
+    def ready(self) -> bool:
+        """Whether what depends on it may start."""
+        return ready(self.status, self.health, self.awaited_to_end)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Part:
+    """The orchestrator's view of another site that has, or had, instances of the deployment."""
+
+    site: str
+    name: str
+    whole: bool = False  # the site runs a release that cannot change a part
+    state: PartState = PartState.WANTED
+    generation: int = 0
+    observed_generation: int = 0
+    heard_at: datetime
+    lost_at: datetime | None = None
+    stop_asked_at: datetime | None = None
+    tries: int = 0
+    trouble: str = ""
+    refusal: str = ""  # why the site did not keep its last bid
+    refusal_lines: tuple[Line, ...] = ()
+    abandoned: str = ""  # why there is no point in waiting for the site once it is lost
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Job:
+    """The provider's view of the site that orchestrates the deployment."""
+
+    whole: bool = False
+    confirmed_at: datetime
+    lease_s: float = 0.0
+    committed_until: datetime | None = None
+    parted: str = ""  # why that site may no longer have work here
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Predecessor:
+    """An unfinished deployment that this one replaces."""
+
+    id: str
+    name: str
+    stopping: bool = False
+    whole: bool = False  # it has a part on a site that cannot lend its room to a successor
+
+    def __str__(self) -> str:
+        return f"{self.name} ({self.id[:8]})"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Move:
+    """The ensemble nodes that an update takes to other machines, and how far their volumes are."""
+
+    origins: Mapping[str, Machine]
+    by_notice: bool = False
+    ran_elsewhere: bool = (
+        False  # a new instance was told to run, so the newest data is no longer at its origin
+    )
+    volumes: bool = False  # the new instances that stand by need copies
+    copying: TransferState | None = TransferState.DONE  # None: a transfer has yet to be opened
+    copied_at: datetime | None = None  # the last progress
+    trouble: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Update:
+    """The update that is under way."""
+
+    number: int  # of its version
+    previous: int
+    other: Mapping[str, Wanted]  # that one of both versions which is not the wanted one
+    state: UpdateState = UpdateState.ROLLING
+    round: int  # the instances of later rounds are on trial
+    canary: int = 0
+    anywhere: bool = False
+    patience_s: float
+    changed_at: datetime
+    reason: str = ""
+    move: Move | None = None
+
+    @property
+    def back(self) -> bool:
+        """Whether it goes back."""
+        return self.state in GOING_BACK
