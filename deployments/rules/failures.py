@@ -173,10 +173,14 @@ def failure_line(
     detail: str = "",
     exit_code: int | None = None,
     resources: ResourceSpec | None = None,
+    instance: str = "",
 ) -> Line:
-    """Return the failure of an allocation as a reason in which every member has a value."""
+    """Return the failure of an allocation as a reason in which every member has a value.
+
+    `instance` names it in the hint if `subject` may mean another instance by then.
+    """
     needed, hint = CAUSES.get(cause, MORE)
-    names = {"deployment": deployment[:8], "subject": subject, "name": subject.rpartition(".")[2]}
+    names = {"deployment": deployment[:8], "subject": instance or subject, "name": subject.rpartition(".")[2]}
     return complete(
         {
             "subject": subject,

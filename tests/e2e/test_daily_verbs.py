@@ -105,6 +105,7 @@ def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> 
 
 def test_the_logs_of_all_are_merged_by_time_and_that_of_one_stays_plain(project: Project) -> None:
     assert project.dms("logs") == "db  | db start 1\nweb | web one\n"
+    assert project.dms("logs", "daily") == "== node1.db\ndb start 1\n== node1.web\nweb one\n"
     assert project.dms("logs", "web") == project.dms("logs", "daily", "web") == "web one\n"
     answers = json.loads(project.dms("logs", "--json"))["Allocations"]
     assert [one["Stdout"] for one in answers.values()] == ["db start 1\n", "web one\n"]

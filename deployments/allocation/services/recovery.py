@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable
 from datetime import datetime, timedelta
 
-from django.db.models import Exists, OuterRef, Q, QuerySet
+from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deployments.allocation.rules import recovery
 from deployments.allocation.services.uptime import ended_early
@@ -166,9 +166,15 @@ def attempt_end_ask(row: Allocation, why: str) -> None:
     wake(STOP, row.pk, queue=node_queue(row.node_id))
 
 
+def next_attempt(row: Allocation) -> int:
+    """Return the number of an instance's next attempt. Those of one allocation share their numbers and log folders."""
+    others = Allocation.objects.filter(deployment=row.deployment_id, name=row.name, node=row.node_id)
+    return max(row.attempt, others.aggregate(last=Max("attempt"))["last"] or 0) + 1
+
+
 def attempt_again(row: Allocation, why: str, now: datetime, *, pause_s: float, scope: int | None) -> None:
     """Set the allocation back to pending for its next attempt. It keeps its resources and ports."""
-    row.attempt += 1
+    row.attempt = next_attempt(row)
     row.execution_id = execution_id(row)
     Allocation.objects.filter(pk=row.pk).update(
         status=Status.PENDING,

@@ -11,6 +11,7 @@ from deployments.engine.subjects import Instance, Machine, Update
 from deployments.rules.failures import explain, failed, failure_line
 from deployments.rules.reasons import Line, complete, sentence
 from deployments.rules.states import AllocationStatus, Desired, HealthState, Status, UpdateState
+from node.machine.rules.instances import instance_id
 from node.pages.rules.formats import count
 
 MORE_TIME = "give it more time (--deadline)"
@@ -89,6 +90,7 @@ def failure_lines(facts: Facts, instances: Iterable[Instance]) -> tuple[Line, ..
             cause=one.cause,
             detail=one.detail,
             exit_code=one.exit_code,
+            instance=instance_id(one.key).partition("_")[2] if facts.update else "",
             resources=wanted.spec.resources if (wanted := facts.version.get(one.name)) else None,
         )
         for one in instances

@@ -87,11 +87,15 @@ def logs(
     marked = [name for name in names if "~" in name]
     if follow and not marked and number is None and not asked["until"]:
         Following(printer, key, names, wanted).to_the_end()
-    elif len(rows) == 1 and len(names) < 2:
+    elif (len(rows) == 1 and len(names) < 2) or (rows and words and not names and not follow):
+        # Programs of earlier releases read the logs of a named deployment under a heading each.
         instance = f"~{quote(marked[0].partition('~')[2], safe='')}" if marked else ""
         params = wanted | ({"follow": "1"} if follow else {})
-        for kind, chunk in session.log(f"/allocations/{rows[0]['id']}{instance}/logs/", **params):
-            printer.chunk(rows[0], kind, chunk)
+        for row in rows:
+            if len(rows) > 1:
+                session.output.line(f"== {full_name(row)}")
+            for kind, chunk in session.log(f"/allocations/{row['id']}{instance}/logs/", **params):
+                printer.chunk(row, kind, chunk)
     elif not rows:
         hint = f"{DMS} show {key[:8]} says why"
         raise Refusal("not_found", "there is no log: the deployment was not placed", status=404, hint=hint)

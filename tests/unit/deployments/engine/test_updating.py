@@ -118,6 +118,16 @@ def test_start_first_serves_until_its_successor_is_up_and_the_timeline_tells_eac
     ]
 
 
+def test_the_log_of_a_failed_successor_stays_its_own() -> None:
+    shop = Shop(web=service(failure_recovery="one_for_one"))
+    shop.apply(web=service(2))
+    shop.ends("web")
+    failed = shop.newest("web")
+    assert shop.row.updates.get().reasons[0]["hint"].endswith(f"here.web~{failed.round}")
+    world.ended(shop.row.allocations.get(), "exit_code", 1)
+    assert shop.row.allocations.get().attempt == failed.attempt + 1
+
+
 def test_stop_first_ends_the_old_one_once_its_successor_is_prepared() -> None:
     shop = Shop(web=service())
     changed(shop.row, tree(web=service(2, update={"order": "stop-first"})))
