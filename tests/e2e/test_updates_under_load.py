@@ -96,8 +96,9 @@ class Project:
 
     def apply(self, version: int, *more: str, step: str = "", **web: Any) -> dict[str, Any]:
         """Apply a version and wait for its end; return what the command prints, with its exit `code`."""
-        size = {"cpus": 0.3, "mem_limit": "256m"}
-        check = {"interval": "1s", "timeout": "10s", "start_period": "2m"}
+        # A limit of cores, or a check in each second, would keep the application from serving so many requests.
+        size = {"mem_limit": "256m"}
+        check = {"interval": "30s", "timeout": "10s", "start_period": "2m", "start_interval": "1s"}
         db = {"image": DATABASE, "command": ["sh", "-c", POSTGRES], **size}
         db["healthcheck"] = {"test": ["CMD", "pg_isready", "-h", "127.0.0.1"], **check}
         usual = {"build": "web", "depends_on": {"db": {"condition": "service_healthy"}}, **size}
@@ -197,6 +198,9 @@ def test_no_request_fails_and_no_order_is_lost(
             assert (done["code"], done["status"]) == (1, "Running"), done
             assert words in json.dumps(done)
             wait_for(lambda: running(key) == good, what="the end of the bad version")
+        assert sum(not one.done() for one in orders) < 10 * REQUESTS_PER_S, (
+            "the machine does not keep the pace"
+        )
     answers = [one.result() for one in orders]
     assert set(answers) <= {str(version) for version in range(1, last + 1)}
     assert running(key)["db"] == database

@@ -110,12 +110,11 @@ def with_gaps(found: Difference, after: Ensemble, more: Mapping[str, str]) -> Di
 
 
 def _hint(wanted: Wanted) -> str:
-    """Return the advice to start first, if that closes the gap and its owner has not chosen an order."""
+    """Return the advice to start first, if only a port causes the gap. Two writers could destroy a database."""
     first = replace(wanted, spec=replace(wanted.spec, update=UpdateSpec(order=START_FIRST)))
-    if wanted.policy().order or first.gap():
+    if wanted.policy().order or first.gap() or replace(wanted, public=False).gap():
         return ""
-    only_port = not replace(wanted, public=False).gap()
-    return f"`order: {START_FIRST}` avoids it" + ("" if only_port else ", if two instances can share that")
+    return f"`order: {START_FIRST}` avoids it"
 
 
 def _unseen(wanted: Wanted) -> str:
