@@ -28,6 +28,7 @@ def test_everything_that_reads_without_arguments_answers(site: Site) -> None:
         for entry in REGISTRY
         if not entry.changes and not any(field.is_required() for field in entry.request.model_fields.values())
     ]
+    behaviors.remove("/dms/node/deployment/update/plan")  # it needs one of two members
     routes = json.loads((Path(__file__).parents[2] / "docs" / "openapi.json").read_text())["paths"]
     lists = [path for path, methods in routes.items() if "get" in methods and "{" not in path]
     headers = {"Authorization": f"Bearer {site.token}"}

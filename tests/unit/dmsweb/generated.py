@@ -231,7 +231,10 @@ def rows_of_every_kind(people: People) -> Rows:
     machine.NetworkHost.objects.get_or_create(pk=1)
     received = work.BidRequest.objects.create(site=other, request={})
     work.Bid.objects.create(request=received, node=node, ensemble_node="n", verdict="won")
+    work.Transfer.objects.create(owner=alice, source=machine.Volume.objects.get(), target=node, name="copy")
     kinds = {
+        "transfers": work.Transfer,
+        "versions": work.Version,
         "events": work.DeploymentEvent,
         "bid-requests": work.BidRequest,
         "bids": work.Bid,
