@@ -63,7 +63,7 @@ class Entry:
     author_name: str
     note: str
     created_at: datetime
-    update: Course | None
+    update: Course | None = None
 
 
 def versions_visible_to(identity: Identity) -> QuerySet[Version]:

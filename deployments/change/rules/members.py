@@ -37,8 +37,8 @@ class Member:
     """A member that differs. `before` is None if it comes, and `after` if it goes."""
 
     path: str
-    before: str | None
-    after: str | None
+    before: str | None = None
+    after: str | None = None
 
 
 def members_between(
