@@ -11,6 +11,7 @@ from playwright.sync_api import Page, expect
 
 from tests.e2e.browser import Visitor
 from tests.support.require import require
+from tests.support.services import wait_for
 from tests.support.site import Site
 
 COMPOSE = """
@@ -47,9 +48,10 @@ def look(window: Visitor) -> Look:
     def at(name: str) -> None:
         for width in (390, 1440):
             window.page.set_viewport_size({"width": width, "height": 900})
+            # Charts follow the window a moment later.
+            wait_for(lambda: window.overflow() <= 0, what=f"{name} to fit into {width} pixels")
             if folder := os.environ.get("DMS_PICTURES"):
                 window.page.screenshot(path=Path(folder) / f"{name}-{width}.png", full_page=True)
-            assert window.overflow() <= 0, (name, width)
         assert window.violations() == []
 
     return at
