@@ -253,9 +253,9 @@ def test_a_refused_commit_asks_again_and_loses_no_place(node, owner, monkeypatch
     refusals = iter(range(5))
     real = commit.commit_placement
 
-    def refuse(*given: Any) -> None:
+    def refuse(*given: Any, **named: Any) -> None:
         if next(refusals, None) is None:
-            return real(*given)
+            return real(*given, **named)
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
     monkeypatch.setattr("deployments.engine.bidding.commit_placement", refuse)

@@ -19,11 +19,13 @@ from capabilities.people.services import (
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
 from deployments.engine.advance import deployment_advance
+from deployments.ensemble.document import ensemble_of
 from deployments.models import Deployment
 from deployments.quota.services import quota_reasons, quota_set, used_by
 from deployments.rules.demand import Demand
 from deployments.rules.sharing import Level
 from deployments.sharing.teams import team_set
+from deployments.version.services import version_add
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
 from node.actors.invocation import invoke
@@ -169,7 +171,7 @@ def test_uploaded_files_stay_while_a_deployment_waits_with_them(place: Place) ->
     waiting = world.submit(place.node, place.alice, world.ensemble({"one": world.allocation()}))
     params = waiting.ensemble["V1"]["allocations"]["one"]["execution"]["params"]
     params["files"] = [{"path": "/www", "bundle": "0" * 64}]
-    waiting.versions.update(ensemble=waiting.ensemble)
+    version_add(Deployment.objects.get(pk=waiting.pk), ensemble_of(waiting.ensemble), author="")
     with pytest.raises(Refusal, match="is mounted by"):
         place.ask(place.alice, "delete", Name=".files")
 
