@@ -38,7 +38,6 @@ from deployments.services.confinement import refuse_forbidden
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
-from deployments.version.selectors import ensemble_in
 from deployments.version.services import version_create
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, volumes_adopted
@@ -168,7 +167,7 @@ def deployment_submit(
             updated_at=now,
         )
         record(deployment, EventKind.STATUS, f"submitted by {owner}", actor=owner.did, to=deployment.status)
-        notices_record(deployment, bounded, given.parsed)
+        notices_record(deployment, config, bounded, given.parsed)
         for told in volumes:
             record(deployment, EventKind.NOTICE, told.sentence, volume=told.document())
         succession_record(deployment, before)
@@ -212,9 +211,11 @@ def _queue_seconds(requested: float | None) -> float:
     return seconds
 
 
-def notices_record(deployment: Deployment, added: Iterable[str], parsed: Parsed | None) -> None:
+def notices_record(
+    deployment: Deployment, ensemble: Ensemble, added: Iterable[str], parsed: Parsed | None
+) -> None:
     """Say on the timeline what the site has added to a version, and what will not work as one may expect."""
-    for text in (*added, *(one.message for one in data_warnings(ensemble_in(deployment.version_id)))):
+    for text in (*added, *(one.message for one in data_warnings(ensemble))):
         record(deployment, EventKind.NOTICE, text)
     for text in notices(parsed) if parsed else ():
         record(deployment, EventKind.NOTICE, text, in_vain=True)

@@ -119,7 +119,9 @@ def change_apply(
         version = version_next(deployment, ensemble, source=change.source, author=author.did, note=note)
         told = [] if deployment.status in states.TERMINAL else change.volumes  # a start tells them itself
         change_to(deployment, version, name=author.name, now=now, canary=canary, deadline_s=deadline_s)
-        notices_record(deployment, [*change.notices, *(one.sentence for one in told)], change.parsed)
+        notices_record(
+            deployment, ensemble, [*change.notices, *(one.sentence for one in told)], change.parsed
+        )
     return version
 
 

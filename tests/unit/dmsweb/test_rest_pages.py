@@ -98,7 +98,9 @@ def test_a_page_has_the_forms_whose_capabilities_the_viewer_holds(people: People
     assert forms(bob, f"deployments/{people.deploy().pk}/") == [
         "Stop",
         "Start",
+        "Move",
         "Restart",
+        *("Replace", "Plan", "Rollback", "Scale", "Promote", "Cancel", "Difference"),
         "Change",
         "Delete",
     ]

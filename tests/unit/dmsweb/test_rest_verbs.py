@@ -203,7 +203,7 @@ def test_options_describes_what_the_caller_may_send_and_head_is_a_get(people: Pe
     bob, viewer = Api(people.bob), Api(user_create("vera", role="viewer"))
     assert bob("options", "deployments/").json()["actions"]["POST"]["required"] == ["ensemble"]
     assert "actions" not in viewer("options", "deployments/").json()
-    assert set(bob("options", "deployments/x/").json()["actions"]) == {"PATCH", "DELETE"}
+    assert set(bob("options", "deployments/x/").json()["actions"]) == {"PUT", "PATCH", "DELETE"}
     assert "ID" in bob("options", "dms/node/deployment/status").json()["actions"]["POST"]["properties"]
     assert bob("options", "no/such/thing").status_code == 404
     assert (bob("head", "deployments/").status_code, bob("head", "deployments/x/").status_code) == (200, 404)

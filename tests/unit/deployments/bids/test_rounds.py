@@ -202,7 +202,7 @@ def test_a_commit_that_is_refused_here_is_tried_until_the_deadline_with_pauses(
 ) -> None:
     able(here)
 
-    def refuse(*_: Any) -> None:
+    def refuse(*_: Any, **__: Any) -> None:
         raise Refusal("ports_not_available", "somebody was first", status=409)
 
     with monkeypatch.context() as patched:
