@@ -12,7 +12,7 @@ class Migration(migrations.Migration):
     dependencies = [
         ('capabilities', '0013_help_texts'),
         ('deployments', '0053_generation_help'),
-        ('node', '0031_changes'),
+        ('node', '0030_successions'),
     ]
 
     operations = [
