@@ -143,9 +143,11 @@ def price_here(owner: Identity, ensemble: str) -> str:
 
 def total_of(deployment: Deployment) -> Total:
     """Return the sum for an hour of the bids on which a deployment runs; nothing for a job of another site."""
-    if not Bid.objects.filter(request__deployment=deployment, verdict=Bid.Verdict.WON).exists():
-        return Total.of(())  # also that of a deployment whose ensemble cannot be read
-    return Total.of(prices_of(deployment, ensemble_in(deployment.version_id)).values())
+    try:
+        ensemble = ensemble_in(deployment.version_id)
+    except ValueError:
+        return Total.of(())  # its owner must still see it, to stop it
+    return Total.of(prices_of(deployment, ensemble).values())
 
 
 def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | None]:
