@@ -132,7 +132,9 @@ def test_to_a_stranger_it_does_not_exist(here, people):
         refused = bob.get(f"/api/v1/{path}")
         assert (refused.status_code, refused.json()["type"]) == (404, "urn:dms:problem:not_found"), path
         assert Client().get(f"/api/v1/{path}").status_code == 401
-        assert alice.put(f"/api/v1/{path}").status_code == 405
+        # A PUT to a deployment is its next version, which needs an ensemble.
+        is_deployment = path.startswith("deployments/") and path.count("/") == 2
+        assert alice.put(f"/api/v1/{path}").status_code == (400 if is_deployment else 405)
     assert bob.get(f"/api/v1/allocations/{allocation.pk}/logs/").status_code == 404
     assert alice.get("/api/v1/deployments/unknown/").status_code == 404
 
