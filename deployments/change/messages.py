@@ -24,7 +24,7 @@ Replicas = dict[str, Annotated[int, Field(ge=0, le=SERVICE_COPIES.most, strict=T
 
 
 class ChangeOptions(Message):
-    """What every request for a new version may say."""
+    """The options of every request for a new version."""
 
     note: str = Field("", alias="Note", max_length=200, description="A remark for the history.")
     base_version: int | None = Field(
@@ -105,7 +105,7 @@ class ChangePlanRequest(Message):
 
 
 class ChangePlanResponse(Message):
-    """What a version would change, and what it would meet now."""
+    """The difference of a version, and its outlook now."""
 
     id: str = Field("", alias="ID", description="Empty if the deployment has yet to be created.")
     name: str = Field(alias="Name")
@@ -113,7 +113,9 @@ class ChangePlanResponse(Message):
     to: int | None = Field(None, alias="To", description="For a rollback, the version that comes back.")
     changed: bool = Field(alias="Changed", description="False: nothing differs.")
     difference: Difference = Field(alias="Difference")
-    stays: list[str] = Field(default_factory=list, alias="Stays", description="What else stays, in words.")
+    stays: list[str] = Field(
+        default_factory=list, alias="Stays", description="The other things that stay, in words."
+    )
     notes: list[str] = Field(
         default_factory=list, alias="Notes", description="Sentences to read first, such as on new volumes."
     )

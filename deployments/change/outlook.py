@@ -1,4 +1,4 @@
-"""What a change would meet: whether it fits, where there will be a gap, and its price. Stores nothing."""
+"""The outlook of a change: whether it fits, where there will be a gap, and its price. Stores nothing."""
 
 from __future__ import annotations
 
@@ -119,7 +119,7 @@ def demand_price_agreed(change: Change, *, agreed: bool) -> None:
         return
     found = outlook_of(change)
     after = found.price_after
-    # What has no place now may get one a moment later, at any price.
+    # An allocation without a place now may get one a moment later, at any price.
     if owners is not None and (not found.fits or (after.above(owners) and after.exceeds(found.price_before))):
         cost = f"it would cost {after.words}" if found.fits else NOT_PLACED
         raise Refusal(

@@ -1,4 +1,4 @@
-"""What somebody other than its owner may write into a deployment.
+"""The bounds of a version that somebody other than the deployment's owner writes.
 
 Every version runs as the owner: with their secrets, files, volumes, images and allowances. A colleague, and a token
 for one deployment, may use only those that the deployment has already.
@@ -51,12 +51,12 @@ def _bundles(ensemble: Ensemble) -> set[str]:
 
 
 class Bounds:
-    """What a guest may use in the next version of a deployment."""
+    """The things that a guest may use in the next version of a deployment."""
 
     def __init__(self, deployment: Deployment, author: Identity) -> None:
         self._deployment, self._author, self._owner = deployment, author, deployment.owner
         self._dockerfile = partial(dockerfile_text, self._owner)
-        # What the owner has taken out of the deployment is theirs again, though older versions name it.
+        # A thing that the owner has taken out of the deployment is theirs again, though older versions name it.
         self._running = [ensemble_in(deployment.version_id)]
         if deployment.update is not None:
             self._running.append(ensemble_in(deployment.update.previous_id))

@@ -30,7 +30,7 @@ from deployments.version.selectors import ensemble_in
 
 
 class Counts(Enum):
-    """What counts as a change beside the members of an allocation and the content of its files."""
+    """The things that count as a change beside the members of an allocation and the content of its files."""
 
     NOTHING = auto()  # as for `scale` and `move`
     SECRETS = auto()  # a new value of a secret

@@ -109,6 +109,6 @@ class Tags:
                 "tag_unknown",
                 f"allocations.{spec.name}: cannot find out whether {tag} has moved: {refusal.detail}",
                 status=409,
-                hint="apply without --pull, or give an image of no registry `pull_policy: never`",
+                hint="leave the tags alone, or give an image of no registry `pull_policy: never`",
             ) from None
         return digest

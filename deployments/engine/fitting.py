@@ -88,7 +88,7 @@ def _gaps(
     facts: Facts, deployment: Deployment, asked: Ensemble, bids: Mapping[str, Priced]
 ) -> Iterator[tuple[str, str]]:
     """Yield the allocations that the machines of the bids would find in the way, each with the reason."""
-    # What an earlier update has placed and does not serve is gone by then.
+    # An instance that an earlier update has placed and that does not serve is gone by then.
     serving = {one.key for one in facts.current.values() if not one.new}
     neighbours = Neighbours(deployment, facts.version, Change(change_in(facts).outdated & serving))
     for machine, terms in {one.node.pk: one.terms for one in bids.values()}.items():

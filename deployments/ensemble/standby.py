@@ -1,4 +1,4 @@
-"""What `redundancy` means beyond its number: the names of standbys, and what they will not have."""
+"""The meaning of `redundancy` beyond its number: the names of standbys, and what they will not have."""
 
 from __future__ import annotations
 

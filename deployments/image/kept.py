@@ -36,7 +36,7 @@ def image_to_run(instance: Allocation) -> Ran:
     rows = deployment.instances.filter(Q(name=spec.service) | Q(spec__copy_of=spec.service))
     own = rows.filter(**{NAMED: params.get("image")})
     own = own.filter(spec__revision=spec.revision) if spec.revision else own.exclude(spec__has_key="revision")
-    # What another site reports is no reason to run an image here.
+    # The report of another site is no reason to run an image here.
     ran = own.filter(round__lt=instance.round, node__site="", started_at__isnull=False).exclude(image="")
     earlier = ran.order_by("-round").values_list("image", "node").first()
     if earlier is None:

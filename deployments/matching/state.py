@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from deployments.matching.model import Problem
 
 INFINITE = float("inf")
-# What the search adds for two nodes that should be apart and share a provider. No bid costs as much.
+# The search adds this for two nodes that should be apart and share a provider. No bid costs as much.
 CROWDED = 1e6
 
 

@@ -56,7 +56,7 @@ class MoveResponse(Message):
     name: str = Field(alias="Name")
     to: str = Field(alias="To")
     nodes: list[MovedNode] = Field(alias="Nodes")
-    notes: list[str] = Field(alias="Notes", description="What does not come along.")
+    notes: list[str] = Field(alias="Notes", description="The things that do not come along.")
 
 
 class MoveState(Message):
@@ -67,7 +67,9 @@ class MoveState(Message):
     failed: str = Field(alias="Failed", description="The instance that did not get ready.")
     total_bytes: int = Field(alias="TotalBytes")
     sent_bytes: int = Field(alias="SentBytes")
-    final_bytes: int = Field(alias="FinalBytes", description="What has travelled while nothing ran.")
+    final_bytes: int = Field(
+        alias="FinalBytes", description="The bytes that have travelled while nothing ran."
+    )
 
 
 @behavior(

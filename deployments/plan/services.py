@@ -240,7 +240,7 @@ def plan(
     reasons = [line(item, peer=node.name) for item in refused]
     would_queue = not (placement.complete or refused) and queue.can_wait(deployment, config, missing, lines)
     if not placement.complete:
-        # What waits in the queue is not told to split its ensemble node.
+        # A deployment in the queue is not told to split its ensemble node.
         reasons += lines + (
             [] if queue_wanted and would_queue else one_machine_reasons(config, missing, lines)
         )

@@ -116,7 +116,7 @@ def content_of(spec: AllocationSpec) -> dict[str, Any]:
     params = {key: value for key, value in spec.execution.params.items() if key != LOGIN}
     params |= {key: sorted(params[key], key=str) for key in UNORDERED if key in params}
     for key in params.keys() & {"environment", VARIABLES}:
-        # Of two variables with one name the later one counts, and the sort keeps their order.
+        # The later of two variables with one name counts, and the sort keeps their order.
         params[key] = sorted(params[key], key=lambda item: str(item).partition("=")[0])
     if files := params.get(FILES):
         undated = ({key: value for key, value in file.items() if key != MODIFIED} for file in files)

@@ -23,7 +23,7 @@ _NAME_LENGTH: Final = 59
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Command:
-    """What a one-off does otherwise than its service. `environment` is written as in an ensemble."""
+    """The settings in which a one-off differs from its service. `environment` is written as in an ensemble."""
 
     words: Sequence[str] = ()
     entrypoint: Sequence[str] = ()

@@ -32,7 +32,7 @@ from node.volume.people import folder_name, name_parts
 from node.volume.services import BESIDE
 from node.wake import node_queue, wake
 
-# Of one owner at a time, who may be another site.
+# The limit holds for one owner at a time, who may be another site.
 COPIES_MAX: Final = 64
 
 

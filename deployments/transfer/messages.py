@@ -37,7 +37,7 @@ class CopyItem(Message):
     moves: bool = Field(alias="Moves", description="It belongs to the move of a deployment.")
     state: TransferState = Field(alias="State")
     reason: str = Field(alias="Reason", description="Why it waits, or has failed.")
-    left_out: str = Field(alias="LeftOut", description="What the copy does not have.")
+    left_out: str = Field(alias="LeftOut", description="The entries that the copy does not have.")
     total_bytes: int = Field(alias="TotalBytes")
     sent_bytes: int = Field(alias="SentBytes", description="The content that all passes have sent.")
     final_bytes: int = Field(alias="FinalBytes", description="All that has travelled in the last pass.")

@@ -1,4 +1,4 @@
-"""What the worker stores about a transfer while it copies, and which transfers need work."""
+"""The progress that the worker stores while it copies, and which transfers need work."""
 
 from __future__ import annotations
 

@@ -187,7 +187,7 @@ VERBS: dict[str, tuple[str, str]] = {
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
     "Deploy": "run deploy plan ask-above validate translate vm",
-    "Change": "apply history rollback scale promote",
+    "Change": "apply history rollback scale promote move",
     "Look": "get ps show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
     "Use what runs": "exec cp open publish forward",

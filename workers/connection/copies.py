@@ -38,7 +38,7 @@ class ServicePort:
     number: int
     answered_at: float = 0.0
     failed_at: dict[str, float] = field(default_factory=dict)
-    # Of those who wait for a new instance, one at a time tries it.
+    # The visitors who wait for a new instance try it one at a time.
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     latest: Route = Route()
     _read_at: float = float("-inf")

@@ -255,7 +255,7 @@ class TurnTerminal(RemoteTerminal):
 
     def _await_room(self) -> None:
         left_s = self._until - time.monotonic()
-        # What else the other site may send ends the work, as silence does.
+        # Anything else from the other site ends the work, as silence does.
         with suppress(TimeoutError, ValueError, TypeError, AttributeError):
             if left_s > 0 and len(self._early) < EARLY_MAX:
                 self._early += filter(None, [self._next(left_s)])

@@ -22,7 +22,7 @@ PATH_MAX: Final = 4_096
 DEPTH_MAX: Final = 400
 SPANS_MAX: Final = 1_000
 KINDS: Final = {stat.S_IFDIR: "folder", stat.S_IFREG: "file", stat.S_IFLNK: "link", stat.S_IFIFO: "pipe"}
-# What a name gives if it has gone or become something else since it was listed.
+# The errors of a name that has gone or become something else since it was listed.
 GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 

@@ -40,7 +40,7 @@ class Piece(NamedTuple):
 
 
 class Read(NamedTuple):
-    """What the source says about a piece: see `program.Sender.read`."""
+    """The answer of the source about a piece: see `program.Sender.read`."""
 
     runs: list[tuple[int, int]]
     digest: str
@@ -49,7 +49,7 @@ class Read(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """What a pass has met. `unsteady`: a file changed while it was read."""
+    """The result of a pass. `unsteady`: a file changed while it was read."""
 
     total_bytes: int = 0
     read_bytes: int = 0

@@ -67,7 +67,7 @@ class Output:
 
 
 class Volume:
-    """What both ends do with their volume."""
+    """The work on the volume that both ends share."""
 
     def __init__(self, root: int, alive: Callable[[], None]) -> None:
         self._root, self._alive = root, alive

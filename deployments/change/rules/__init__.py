@@ -1,1 +1,1 @@
-"""What two versions have in common and how they differ, as pure values."""
+"""The comparison of two versions, as pure values."""

@@ -17,7 +17,7 @@ from deployments.rules.versions import Wanted, outline
 
 
 class Fate(StrEnum):
-    """What a version does to an allocation. One that stays keeps its instance, whatever members it gets."""
+    """The effect of a version on an allocation. One that stays keeps its instance, whatever members it gets."""
 
     STAYS = "stays"
     CHANGES = "changes"

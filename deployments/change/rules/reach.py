@@ -24,7 +24,7 @@ _ID = re.compile(r"(?:sha256:)?[0-9a-f]{4,64}|sha256:.*")
 
 
 class Kind(StrEnum):
-    """What a thing is, as a sentence names it."""
+    """The kind of a thing, as a sentence names it."""
 
     SECRET = "the secret"  # noqa: S105
     VOLUME = "the volume"

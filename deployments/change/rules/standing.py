@@ -1,4 +1,4 @@
-"""What has become of a version, in one word."""
+"""The state of a version, in one word."""
 
 from __future__ import annotations
 

@@ -101,7 +101,7 @@ def dismiss(facts: Facts, now: datetime) -> Iterator[Action]:
         elif not broken:
             left[first.node] -= 1
         elif rest := tuple(one for one in standby if one.live):
-            # What has failed stays as a fact, so that the next round leaves its machine out.
+            # A failed instance stays as a fact, so that the next round leaves its machine out.
             yield Retire(wording.failure(broken[0]), rest)
 
 

@@ -1,4 +1,4 @@
-"""What the page of a deployment shows of its newest update or move, while that is under way or after it has failed."""
+"""The newest update or move on the page of a deployment, while that is under way or after it has failed."""
 
 from __future__ import annotations
 

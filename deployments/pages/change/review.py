@@ -1,4 +1,4 @@
-"""What the pages show of a difference, and of a draft whose base is no longer the wanted version."""
+"""The pages' view of a difference, and of a draft whose base is no longer the wanted version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the other instances of a deployment mean for a new one: the ports that it shares, and what is in its way."""
+"""The neighbours of a new instance in its deployment: the ports that it shares, and what is in its way."""
 
 from __future__ import annotations
 

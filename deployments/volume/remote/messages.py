@@ -80,7 +80,9 @@ class ReceiveRequest(StoredName):
     deployment_name: str = Field("", alias="DeploymentName", max_length=200)
     allocation_name: str = Field("", alias="AllocationName", max_length=255)
     destination: str = Field("", alias="Destination", max_length=4_096)
-    deployment_key: str = Field("", alias="EnsembleID", max_length=64, description="Who has it next.")
+    deployment_key: str = Field(
+        "", alias="EnsembleID", max_length=64, description="The deployment that has it next."
+    )
 
 
 class Receiving(Message):

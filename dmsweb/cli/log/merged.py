@@ -162,7 +162,7 @@ class Following:
         self._printer.width = max(map(len, names), default=0)
         self._single = names.pop() if len(names) == 1 else ""
         self._open(rows, self._params)
-        # What begins later is shown from its first line.
+        # A log that begins later is shown from its first line.
         later = {name: value for name, value in self._params.items() if name != "tail"}
         while True:
             self._print_for(LOOK_S)

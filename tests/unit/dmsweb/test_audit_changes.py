@@ -57,6 +57,8 @@ NOT_RECORDED = {
         "job",
         "part",
         "version",
+        "transfer",
+        "update",
         "usagehour",
         "visit",
         "webaddress",

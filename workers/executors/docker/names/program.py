@@ -24,7 +24,7 @@ BATCH_BEGIN, BATCH_END, TABLES, TRACKING = 16, 17, 10, 1
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, NEW_RULE, NEW_SET = 0, 2, 3, 6, 9
 PREROUTING, POSTROUTING = 0, 4
 ESTABLISHED, CLOSE_WAIT, LISTEN = 1, 8, 10
-# Of `struct tcp_info`: unacked, last_data_sent, last_data_recv, notsent_bytes, data_segs_in and data_segs_out.
+# Members of `struct tcp_info`: unacked, last_data_sent, last_data_recv, notsent_bytes, data_segs_in and data_segs_out.
 TCP_INFO = struct.Struct("24xI16xI4xI88xI4xII")
 LOOK_S = 0.05
 
