@@ -50,13 +50,13 @@ class Transfer(models.Model):
     total_bytes = models.BigIntegerField(default=0, help_text="The content of the source's files.")
     sent_bytes = models.BigIntegerField(default=0, help_text="The content that all passes have sent.")
     final_bytes = models.BigIntegerField(
-        default=0, help_text="What has travelled in the last pass: content, lists of files, and hashes."
+        default=0, help_text="The bytes of the last pass: content, lists of files, and hashes."
     )
     created_at = models.DateTimeField(default=timezone.now, editable=False)
     changed_at = models.DateTimeField(default=timezone.now, editable=False, help_text="Its last progress.")
     due_at = models.DateTimeField(default=timezone.now, help_text="The sweep sends its task from then on.")
     reason = models.TextField(blank=True, help_text="Why it waits, or has failed.")
-    left_out = models.TextField(blank=True, help_text="What the copy does not have, such as sockets.")
+    left_out = models.TextField(blank=True, help_text="The entries that the copy lacks, such as sockets.")
 
     class Meta:
         ordering = ["created_at", "pk"]

@@ -20,7 +20,7 @@ class Version(models.Model):
     )
     number = models.PositiveIntegerField(help_text="Counts from 1 within its deployment.")
     author = models.CharField(max_length=160, blank=True, help_text="DID of who asked for it.")
-    note = models.CharField(max_length=200, blank=True, help_text="What its author has said about it.")
+    note = models.CharField(max_length=200, blank=True, help_text="The remark of its author.")
     follows = models.PositiveIntegerField(
         null=True, blank=True, help_text="The number of the last version that had been up when it was made."
     )
@@ -57,7 +57,7 @@ class Update(models.Model):
     round = models.PositiveIntegerField(help_text="The instances of later bidding rounds have to get ready.")
     canary = models.PositiveIntegerField(default=0, help_text="It pauses after so many copies; 0: never.")
     anywhere = models.BooleanField(
-        default=False, help_text="What is replaced had no room where it ran, and may get another node."
+        default=False, help_text="The successors had no room where they ran, and may get another node."
     )
     origins = models.JSONField(
         default=dict, blank=True, help_text="For a move: the id of the node that each ensemble node leaves."

@@ -21,7 +21,7 @@ SAID_MAX: Final = 300
 
 
 class Hello(NamedTuple):
-    """The first words of a program: whether it is root, which start of its machine this is, and the hash of its seed."""
+    """The greeting of a program: whether it is root, which start of its machine this is, and the hash of its seed."""
 
     root: bool
     boot: str

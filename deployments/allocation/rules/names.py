@@ -64,7 +64,7 @@ class Front:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The layout that a deployment should have on a node: the `names` by the ids of the instances that answer to them."""
+    """The wanted layout of a deployment on a node: the `names` by the ids of the instances that answer to them."""
 
     names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     fronts: tuple[Front, ...] = ()
