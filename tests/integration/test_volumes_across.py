@@ -75,10 +75,9 @@ def test_an_unnamed_volume_at_a_provider_lives_as_long_as_its_deployments_at_hom
     assert dora.keeps(None, "--replace")[1] == ["dora"] * 3
 
     dora.cli("stop", "diary", "--wait")
+    folders = list(there.home.glob("work/volumes/*/diary_*"))  # other tests of this bed keep diaries, too
     dora.cli("prune", "--all")
-    wait_for(
-        lambda: len(list(there.home.glob("work/volumes/*/diary_*"))) == 1, what="the deletion", timeout_s=90
-    )
+    wait_for(lambda: sum(not one.exists() for one in folders) == 1, what="the deletion", timeout_s=90)
     assert not dora.volumes() and len(emil.volumes()) == 1
 
 
@@ -86,19 +85,19 @@ def test_a_one_off_runs_at_the_provider_and_its_deployment_goes_with_its_volumes
     idle: Bed, tmp_path: Path
 ) -> None:
     here, there, _ = idle.sites
-    fay = Person.added(here, "fay", tmp_path)
-    path = Path(fay.ensemble("ledger", there))
+    gil = Person.added(here, "gil", tmp_path)
+    path = Path(gil.ensemble("ledger", there))
     tree = json.loads(path.read_text())
     tree["allocations"]["write"]["type"] = "service"
     tree["allocations"]["write"]["execution"]["cmd"][-1] += "; httpd -f -p 5000 -h /data"
     path.write_text(json.dumps(tree))
-    fay.cli("deploy", "-f", str(path), "--name", "books", "--wait")
+    gil.cli("deploy", "-f", str(path), "--name", "books", "--wait")
     script = "echo once >> /data/notes; wget -qO- http://write:5000/notes; exit 3"
     done = here.cli(
         "--url",
         here.url,
         "--token",
-        fay.token,
+        gil.token,
         "run",
         "--deployment",
         "books",
@@ -110,8 +109,8 @@ def test_a_one_off_runs_at_the_provider_and_its_deployment_goes_with_its_volumes
         script,
         check=False,
     )
-    assert (done.returncode, done.stdout) == (3, "fay\nonce\n"), done.stderr
-    said = fay.cli("delete", "books", "--stop", "--volumes").stdout
+    assert (done.returncode, done.stdout) == (3, "gil\nonce\n"), done.stderr
+    said = gil.cli("delete", "books", "--stop", "--volumes").stdout
     assert "the volume ledger" in said and "stays:" not in said
     wait_for(lambda: not list(there.home.glob("work/volumes/*/ledger.*")), what="the deletion", timeout_s=90)
-    assert not fay.volumes()
+    assert not gil.volumes()

@@ -54,10 +54,11 @@ mkdir -p /www; echo "hello from the guest" > /www/index.html
 httpd -p 80 -h /www
 # Without a name from udev, the agent's port is known by its number.
 [ -x /bin/qemu-ga ] && qemu-ga -d -p /dev/vport*p1 -t /tmp -f /tmp/qemu-ga.pid
-echo "guest is up"
+# A press of the power button is lost unless its device is open already.
 for event in /dev/input/event*; do
-  (head -c 1 $event > /dev/null; echo "powering off"; sync; poweroff -f) &
+  [ -c $event ] && exec 3<$event && { (head -c 1 <&3 > /dev/null; echo "powering off"; sync; poweroff -f) & }
 done
+echo "guest is up"
 while :; do setsid cttyhack sh; done
 """
 
