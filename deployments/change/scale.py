@@ -11,11 +11,11 @@ from capabilities.rules.refusal import Refusal
 from deployments.change.services import Change, change_of
 from deployments.content.services import Counts
 from deployments.engine.update.changes import refuse_change
-from deployments.ensemble import Parsed, parse
+from deployments.ensemble import parse
 from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.problems import suggest
-from deployments.ensemble.text.edit import with_members
+from deployments.ensemble.text.editing import Path, data_of, top_of, with_values
 from deployments.models import Deployment
 from deployments.rules.states import UpdateState
 from deployments.version.selectors import ensemble_in
@@ -30,11 +30,15 @@ def change_scaled(
     parsed, running = parse(deployment.source), ensemble_in(deployment.version_id)
     if (written := parsed.written) is None:
         raise _by_hand(deployment)
-    wanted = dict(written.allocations)
+    root, _ = top_of(data_of(deployment.source))
+    values: dict[Path, int | bool] = {}
     for name, count in replicas.items():
         spec = _service(deployment, written, name)
-        wanted[spec.name] = replace(spec, replicas=count, spread=spec.spread if spread is None else spread)
-    text, parsed = _rewritten(deployment, parsed, wanted)
+        for member, value in (("replicas", count), ("spread", spread)):
+            if value not in (None, getattr(spec, member)):
+                values[(*root, "allocations", spec.name, member)] = value
+    text = with_values(deployment.source, values)
+    parsed = parse(text)
     ensemble = _as_it_runs(names_adopted(parsed.required(), running), running)
     change = change_of(deployment, author, ensemble, source=text, counts=Counts.NOTHING)
     apart = [one.message for one in parsed.warnings if one.path.endswith(".spread")]
@@ -68,27 +72,6 @@ def _service(deployment: Deployment, written: Ensemble, name: str) -> Allocation
     return found[0]
 
 
-def _rewritten(
-    deployment: Deployment, parsed: Parsed, wanted: Mapping[str, AllocationSpec]
-) -> tuple[str, Parsed]:
-    """Return the text with the wanted numbers. A second pass mends services that take them from a changed one."""
-    text = deployment.source
-    for _ in range(3):
-        assert parsed.written is not None
-        members = {name: _members(spec, wanted[name]) for name, spec in parsed.written.allocations.items()}
-        if not any(members.values()):
-            return text, parsed
-        text = with_members(text, members)
-        parsed = parse(text)
-        parsed.required()
-    raise _by_hand(deployment)
-
-
-def _members(spec: AllocationSpec, wanted: AllocationSpec) -> dict[str, str]:
-    differ = (key for key in ("replicas", "spread") if getattr(spec, key) != getattr(wanted, key))
-    return {key: str(getattr(wanted, key)).lower() for key in differ}
-
-
 def _as_it_runs(scaled: Ensemble, running: Ensemble) -> Ensemble:
     """Return the running ensemble with the copies of the scaled one.
 
@@ -109,7 +92,7 @@ def _as_it_runs(scaled: Ensemble, running: Ensemble) -> Ensemble:
 def _by_hand(deployment: Deployment) -> Refusal:
     return Refusal(
         "not_scalable",
-        f"the text of {deployment.name} has no place for the number: it lists copies one by one, or merges them in",
+        f"the text of {deployment.name} has no place for the number: it lists copies one by one",
         status=409,
         hint=f"write `replicas` into the service, or `scale` into its compose file, and use {DMS} apply",
     )

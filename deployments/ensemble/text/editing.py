@@ -29,6 +29,12 @@ def data_of(text: str) -> Any:
     return None if tree is None or report.errors else plain(tree)
 
 
+def top_of(data: Any) -> tuple[Path, dict[str, Any]]:
+    """Return the members of an ensemble with their path: a document may wrap them."""
+    wrapper = next((key for key in ("V1", "ensembleV1") if key in data), None)
+    return ((wrapper,), data[wrapper]) if wrapper else ((), data)
+
+
 def with_values(text: str, values: Mapping[Path, Any]) -> str:
     """Return a readable text of a map with these values, which are set in their order.
 

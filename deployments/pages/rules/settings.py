@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from deployments.ensemble.copies import services_of
 from deployments.ensemble.parse import parse
-from deployments.ensemble.text.editing import Path, data_of, json_of, with_values
+from deployments.ensemble.text.editing import Path, data_of, json_of, top_of, with_values
 from node.machine.rules.quantities import show_bytes
 
 SERVICES_MAX: Final = 50
@@ -91,24 +91,19 @@ def _members(data: Any, allocation: dict[str, Any], changed: Mapping[str, Any]) 
     sizes = {path: changed[name] for name, path in _SIZES.items() if name in changed}
     if sizes and isinstance(shared := allocation.get("resources"), str):
         # Other services may name the same resources, and keep them.
-        yield ("resources",), _top(data)[1]["resources"][shared]
+        yield ("resources",), top_of(data)[1]["resources"][shared]
     yield from ((("resources", *path), value) for path, value in sizes.items())
 
 
 def _services(data: Any) -> dict[str, list[tuple[Path, dict[str, Any]]]]:
     """Return the allocations that the text has for each service, with their paths."""
-    root, top = _top(data)
+    root, top = top_of(data)
     found: dict[str, list[tuple[Path, dict[str, Any]]]] = {}
     for name, allocation in (top.get("allocations") or {}).items():
         found.setdefault(allocation.get("copy_of") or name, []).append(
             ((*root, "allocations", name), allocation)
         )
     return found
-
-
-def _top(data: Any) -> tuple[Path, dict[str, Any]]:
-    wrapper = next((key for key in ("V1", "ensembleV1") if key in data), None)
-    return ((wrapper,), data[wrapper]) if wrapper else ((), data)
 
 
 def _params(allocation: dict[str, Any]) -> tuple[Path, dict[str, Any]]:

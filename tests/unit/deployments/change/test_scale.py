@@ -77,9 +77,15 @@ def test_the_text_shows_the_number_and_others_do_not_inherit_it(scene: Scene) ->
     scene.run(ANCHORS)  # type: ignore[arg-type]
     scale(scene, web=2)
     assert running(scene).keys() == {"web", "web-2", "worker", "mail"}
-    assert "  web: &small  # the shop\n    replicas: 2\n" in scene.row.source
     assert len(parse(scene.row.source).required().allocations) == 4
     assert scene.row.version.note == "scale web=2"
+
+
+def test_the_text_keeps_its_comments(scene: Scene) -> None:
+    text = ANCHORS.replace("  worker: *small\n  mail: {<<: *small}\n", "").replace(", worker, mail", "")
+    scene.run(text)  # type: ignore[arg-type]
+    scale(scene, web=2)
+    assert scene.row.source == text.replace("shop\n", "shop\n    replicas: 2\n")
 
 
 def test_what_the_site_has_added_stays(scene: Scene) -> None:
