@@ -211,14 +211,19 @@ def reopen(deployment: Deployment, deadline_at: datetime) -> None:
     deployment.save(update_fields=list(values))
 
 
-def _refuse_start(deployment: Deployment) -> None:
+def refuse_job(deployment: Deployment, verb: str) -> None:
+    """Raise Refusal for a part of another site's deployment."""
     if deployment.site:
         raise Refusal(
             "not_orchestrator",
-            f"{deployment.name} is a part of a deployment of another site, which alone can start it again",
+            f"{deployment.name} is a part of a deployment of another site, which alone can {verb} it",
             status=409,
-            hint="start it at the site that it was submitted to",
+            hint=f"{verb} it at the site that it was submitted to",
         )
+
+
+def _refuse_start(deployment: Deployment) -> None:
+    refuse_job(deployment, "start")
     if deployment.status not in states.TERMINAL or deployment.delete_wanted:
         raise Refusal(
             "deployment_not_ended",

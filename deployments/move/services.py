@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime
 
 from django.db import transaction
@@ -14,6 +14,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.change.services import lock
 from deployments.engine.update.changes import move_to, refuse_move, running_on
+from deployments.engine.update.moves import tied
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import Ensemble
@@ -22,6 +23,7 @@ from deployments.transfer.moving import demand_movable, volumes_on
 from deployments.transfer.services import demand_possible
 from deployments.version.selectors import ensemble_in
 from deployments.version.services import version_next
+from deployments.volume.places import places_of
 from node.models import Node, Volume
 from node.peers.services.remote_nodes import machine_named
 
@@ -37,6 +39,7 @@ class Route:
     target: Node | None
     ensemble: Ensemble  # with the target as the `peer` of what moves
     pinned: bool  # the wanted version ties some of them to their machine, so the move needs a new version
+    idle: Mapping[str, Node]  # where the volumes of the ensemble nodes stay of which nothing runs
 
     @property
     def notes(self) -> list[str]:
@@ -52,7 +55,10 @@ class Route:
             ),
             "the move makes a version with the new `peer`: write that into your file, too": self.pinned,
         }
-        return [text for text, holds in found.items() if holds]
+        return [text for text, holds in found.items() if holds] + [
+            f"nothing of {name} runs, so its volumes stay on {home.name}; {DMS} volume copy copies them"
+            for name, home in self.idle.items()
+        ]
 
 
 def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Route:
@@ -67,10 +73,11 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
         raise Refusal(
             "not_found", f"{deployment.name} has no node {unknown[0][:200]!r}", status=404, hint=hint
         )
+    running = running_on(deployment)
     origins = {
         name: node
-        for name, node in running_on(deployment).items()
-        if name in (nodes or ensemble.nodes) and not (target and target.peer_id == node.peer_id)
+        for name, node in running.items()
+        if name in (nodes or ensemble.nodes) and not _is(target, node)
     }
     pinned = any(ensemble.nodes[name].peer for name in origins)
     if pinned and target is None:
@@ -83,12 +90,15 @@ def route_of(deployment: Deployment, to: str, nodes: Collection[str] = ()) -> Ro
     for volume in (one for listed in volumes.values() for one in listed):
         if target:
             demand_possible(volume, target)
-    return Route(origins, volumes, target, _tied(ensemble, origins, target), pinned)
+    places = places_of(deployment.owner, ensemble, deployment.name, deployment.pk)
+    homes = {name: places[name].home for name in nodes or ensemble.nodes if name not in running}
+    idle = {name: home for name, home in homes.items() if home and not _is(target, home)}
+    routed = tied(ensemble, origins, target.peer_id) if target else ensemble
+    return Route(origins, volumes, target, routed, pinned, idle)
 
 
-def _tied(ensemble: Ensemble, names: Collection[str], target: Node | None) -> Ensemble:
-    tied = {name: replace(ensemble.nodes[name], peer=target.peer_id) for name in names} if target else {}
-    return replace(ensemble, nodes={**ensemble.nodes, **tied})
+def _is(target: Node | None, node: Node) -> bool:
+    return target is not None and target.peer_id == node.peer_id
 
 
 def deployment_move(
@@ -111,7 +121,8 @@ def deployment_move(
             ensemble, source = ensemble_in(version.pk), version.source
             pinned = [name for name in route.origins if ensemble.nodes[name].peer]
             staying = {node.peer for node in ensemble.nodes.values() if node.name not in pinned}
-            ensemble, peers = _tied(ensemble, pinned, target), {ensemble.nodes[name].peer for name in pinned}
+            peers = {ensemble.nodes[name].peer for name in pinned}
+            ensemble = tied(ensemble, pinned, target.peer_id)
             if peers & staying or not all(peer in source for peer in peers):
                 source = json.dumps(ensemble_document(ensemble), indent=2)
             for peer in peers - staying:

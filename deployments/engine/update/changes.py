@@ -6,7 +6,7 @@ The caller holds the lock of the deployment's row, and has checked the version a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
@@ -14,7 +14,8 @@ from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import advance_without_bids
 from deployments.engine.plan import OnUpdate
 from deployments.engine.update import course
-from deployments.engine.wishes import deployment_start
+from deployments.engine.update.moves import is_lost
+from deployments.engine.wishes import deployment_start, refuse_job
 from deployments.models import Allocation, Deployment, Update, Version
 from deployments.open.publishing import publications_follow
 from deployments.rules import states
@@ -66,9 +67,11 @@ def change_to(
         )
         course.begin(deployment, begun, now)
     else:
+        deployment.deadline_at = now + timedelta(seconds=deadline_seconds(deadline_s))
+        deployment.save(update_fields=["deadline_at"])
         publications_follow(deployment)
     if ended and not watched and not deployment.only_tasks:
-        # Only a launch that is placed as a whole has a deadline, and fails with one of its instances.
+        # Only a launch that is placed as a whole fails at once without a place.
         deployment.allocations.exclude(status=Allocation.Status.COMPLETED).update(desired=Desired.RETIRE)
     update = deployment.update
     if ended:
@@ -92,10 +95,7 @@ def _tied_elsewhere(deployment: Deployment) -> dict[str, Node]:
     A machine that is lost cannot send any, so another `peer` is the way to go on without it.
     """
     nodes = ensemble_in(deployment.version_id).nodes
-    lost = set(deployment.parts.exclude(lost_at=None).values_list("site", flat=True))
-    there = {
-        name: one for name, one in running_on(deployment).items() if not (one.lost_at or one.site in lost)
-    }
+    there = {name: one for name, one in running_on(deployment).items() if not is_lost(deployment, one)}
     return {
         name: one
         for name, one in there.items()
@@ -149,13 +149,7 @@ def refuse_move(deployment: Deployment) -> None:
 
 def refuse_change(deployment: Deployment) -> None:
     """Raise Refusal if a deployment cannot get another version here and now."""
-    if deployment.site:
-        raise Refusal(
-            "not_orchestrator",
-            f"{deployment.name} belongs to another site",
-            status=409,
-            hint="change it there",
-        )
+    refuse_job(deployment, "change")
     if deployment.status not in states.TERMINAL and deployment.stopping:
         raise Refusal(
             "deployment_stopping",

@@ -6,7 +6,7 @@ in both directions, so a move that goes back brings along what was written at it
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
@@ -70,14 +70,24 @@ def _ways(deployment: Deployment, update: models.Update) -> dict[str, Way]:
     return ways
 
 
+def is_lost(deployment: Deployment, node: Node) -> bool:
+    """Say whether a node, or its site, counts as lost for a deployment."""
+    return bool(node.lost_at) or deployment.parts.filter(site=node.site).exclude(lost_at=None).exists()
+
+
+def tied(ensemble: Ensemble, names: Iterable[str], peer_id: str) -> Ensemble:
+    """Return the ensemble with this `peer` for these of its nodes."""
+    nodes = {name: replace(ensemble.nodes[name], peer=peer_id) for name in names}
+    return replace(ensemble, nodes={**ensemble.nodes, **nodes})
+
+
 def routed(ensemble: Ensemble, update: models.Update) -> Ensemble:
     """Return the ensemble for the bids of a move: tied to its target, or else kept from where it cannot go."""
     if update.state in GOING_BACK:
         return ensemble
     if update.target:
-        moving = (node for node in ensemble.nodes.values() if node.name in update.origins)
-        tied = {node.name: replace(node, peer=node.peer or update.target) for node in moving}
-        return replace(ensemble, nodes={**ensemble.nodes, **tied})
+        free = (node.name for node in ensemble.nodes.values() if not node.peer)
+        return tied(ensemble, update.origins.keys() & free, update.target)
     if all(ensemble.nodes[name].peer for name in update.origins):
         return ensemble
     left = Node.known.filter(pk__in=update.origins.values()).values_list("peer_id", flat=True)
@@ -195,7 +205,10 @@ def clear_up(deployment: Deployment, update: models.Update) -> None:
         if transfer.state != TransferState.DONE or transfer.replace or source is None or copy is None:
             continue
         try:
-            if not arrived:
+            if not arrived and (source.missing_at or is_lost(deployment, source.node)):
+                text = f"the volume {shown(source)} on {source.node.name} is out of reach"
+                record(deployment, EventKind.NOTICE, f"{text}, so its copy stays on {transfer.target.name}")
+            elif not arrived:
                 volume_delete(copy)
             elif update.state == UpdateState.DONE:
                 source_delete(transfer)

@@ -14,7 +14,7 @@ from deployments.engine.advance import deployment_advance, locked
 from deployments.engine.update.changes import update_cancel
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
 from deployments.models import Deployment, Transfer
-from deployments.move.services import deployment_move
+from deployments.move.services import deployment_move, route_of
 from deployments.nodes.services.notice import notices_give
 from deployments.rules.states import TransferState
 from deployments.services.stop import stop_ask
@@ -175,6 +175,34 @@ def test_a_stop_after_the_target_has_run_keeps_its_copy(here: Node) -> None:
     played(row)
     assert volumes() == {here, there}
     assert Volume.objects.order_by("-mounted_at").exclude(mounted_at=None)[0].node == there
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_finished_copy_that_never_ran_stays_only_if_its_source_is_out_of_reach(
+    here: Node, lost: bool
+) -> None:
+    row, there = shop(here), another()
+    move(row)
+    caught_up(row)
+    copied()
+    if lost:
+        Node.objects.filter(pk=here.pk).update(lost_at=timezone.now())
+    cancel(row)
+    played(row)
+    played(row)
+    assert row.updates.get().state == "cancelled"
+    assert volumes() == ({here, there} if lost else {here})
+
+
+def test_a_move_names_the_volumes_of_a_node_of_which_nothing_runs(here: Node) -> None:
+    given = tree(db=service(**DATA), web=service())
+    given["nodes"] = {"back": {"allocations": ["db"]}, "front": {"allocations": ["web"]}}
+    row, _ = running(here, given), another()
+    allocation_stop_ask(row.allocations.get(name="db"), actor="", name="alice")
+    played(row)
+    (note,) = route_of(row, "there").notes
+    assert note.startswith(f"nothing of back runs, so its volumes stay on {here.name}")
+    assert route_of(row, "there", ["front"]).notes == []
 
 
 def test_a_stopped_service_follows_its_volume_when_it_is_started(here: Node) -> None:
