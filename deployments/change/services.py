@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.change.rights import Bounds, files_hand_over, is_guest
-from deployments.change.rules.difference import Difference, difference
+from deployments.change.rules.difference import Difference, difference, with_unreached
 from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
 from deployments.engine.advance import locked
@@ -27,7 +27,7 @@ from deployments.models import Deployment, Version
 from deployments.quota.services import enforce
 from deployments.rules import states
 from deployments.submit import completed, notices_record, refuse_unready
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import ensemble_in, wanted_in
 from deployments.version.services import version_next
 from deployments.volume.places import names_mounted
 from deployments.volume.services import refuse_second_writer
@@ -79,7 +79,16 @@ def change_of(
     ]
     made = revised(deployment, config, counts)
     found = with_files(owner, difference(wanted, made.ensemble, causes=made.causes))
+    if found and deployment.update_id:
+        found = with_unreached(found, _behind(deployment))
     return Change(deployment, author, made.ensemble, source, found, volumes, notices, parsed)
+
+
+def _behind(deployment: Deployment) -> set[str]:
+    """Return the allocations whose instance is not that of the wanted version."""
+    wanted = wanted_in(deployment.version_id)
+    running = deployment.allocations.filter(name__in=list(wanted)).values_list("name", "version")
+    return {name for name, version in running if wanted_in(version)[name].hash != wanted[name].hash}
 
 
 def change_apply(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any
@@ -93,6 +93,17 @@ def difference(
     return Difference(
         tuple(map(item, new | old)), members_between(_common(before), _common(after), values=values)
     )
+
+
+def with_unreached(found: Difference, names: Collection[str]) -> Difference:
+    """Return a difference in which the allocations change that an update under way has not reached."""
+    items = (
+        replace(one, fate=Fate.CHANGES, causes=("it still runs an earlier version",))
+        if one.fate is Fate.STAYS and one.name in names
+        else one
+        for one in found.allocations
+    )
+    return replace(found, allocations=tuple(items))
 
 
 def with_gaps(found: Difference, after: Ensemble, more: Mapping[str, str]) -> Difference:

@@ -98,6 +98,20 @@ def test_a_later_version_supersedes_and_cancel_goes_back_to_the_one_that_was_up(
     assert scene.refusal("update/cancel", ID=scene.key).code == "no_update"
 
 
+def test_a_plan_counts_what_a_paused_update_has_not_reached(scene: Scene) -> None:
+    scene.run(shop(other=service(), third=service()))
+    both = shop(service("web:2"), other=service("web:2"), third=service())
+    scene.apply(both, Canary=1)
+    scene.work()
+    assert not scene.plan(both)["Changed"]
+    (behind,) = {"web", "other"} - {row.name for row in scene.row.allocations.filter(version__number=2)}
+    plan = scene.plan(shop(service("web:2"), other=service("web:2"), third=service("web:2")))
+    assert {one["name"] for one in plan["Difference"]["allocations"] if one["fate"] == "changes"} == {
+        behind,
+        "third",
+    }
+
+
 def test_canaries_wait_for_promote(scene: Scene) -> None:
     scene.run(shop(other=service()))
     scene.apply(shop(service("web:2"), other=service("web:2")), Canary=1)
