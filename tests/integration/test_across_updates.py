@@ -131,6 +131,21 @@ def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: 
     assert twice(runs_on(two.docker, began, time.time(), f"{LABEL}.allocation")) == []
 
 
+def test_a_version_that_crashes_at_a_provider_shows_its_last_lines(bed: Bed, tmp_path: Path) -> None:
+    one, two, _ = bed.sites
+    tree = spread(n=(two, "a"))
+    key = deploy(one, written(tmp_path, tree | {"allocations": {"a": version(1)}}))["id"]
+    bad = written(
+        tmp_path, tree | {"allocations": {"a": version(2, works=False, failure_recovery="one_for_one")}}
+    )
+    told = one.cli("apply", "-f", bad, "--name", key, "--wait", check=False, timeout_s=2 * PATIENCE_S).stderr
+    assert told.endswith("== last lines of n.a~2\nversion 2\n")
+    wait_for(
+        lambda: len(list(one.home.glob(f"work/deployments/{key}/n.a/*/.whole"))) > 1, what="its stored log"
+    )
+    assert one.cli("logs", key, "a~2").stdout == "version 2\n"
+
+
 def test_commands_reach_the_instance_that_they_mean_while_two_run(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     check = {"type": "command", "exec": ["sh", "-c", "[ $V = 1 ] || [ -e /tmp/go ]"], "interval": "1s"}

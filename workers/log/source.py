@@ -185,7 +185,9 @@ class AllocationLogs:
         newest = allocation.attempt or int(_built(allocation))
         if newest < 2 or Attempt(allocation, newest).wrote():
             return newest
-        earlier = (number for number in reversed(kept_attempts(allocation)) if number < newest)
+        former = () if allocation.current else earlier_instances(allocation).values_list("attempt", flat=True)
+        first = max(former, default=0)
+        earlier = (number for number in reversed(kept_attempts(allocation)) if first < number < newest)
         return next((number for number in earlier if Attempt(allocation, number).wrote()), newest)
 
     def _pieces(
@@ -253,7 +255,7 @@ def _built(allocation: Allocation) -> bool:
 
 def _named(allocation: Allocation, attempt: int) -> list[Piece]:
     """Return a notice when the log is not that of the newest attempt."""
-    if attempt >= allocation.attempt:
+    if attempt >= allocation.attempt or not allocation.current:
         return []
     text = f"this is the log of attempt {attempt}: attempt {allocation.attempt} has written nothing yet"
     return [notice(text)]
