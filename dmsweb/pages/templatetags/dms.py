@@ -11,6 +11,7 @@ from typing import Any
 
 from django import template
 from django.http import QueryDict
+from django.template.defaultfilters import stringfilter
 from django.templatetags.static import static
 from django.utils import timezone
 from django.utils.html import format_html, format_html_join
@@ -146,6 +147,7 @@ def short_id(value: object, label: str = "id") -> SafeString:
 
 
 @register.filter
+@stringfilter
 def middle(text: str, most: int) -> str:
     """Shorten a name to `most` letters by leaving out its middle, because similar names differ at the end."""
     return text if len(text) <= most else f"{text[: most // 2 - 1]}…{text[-(most // 2) :]}"

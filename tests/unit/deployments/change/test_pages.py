@@ -10,7 +10,7 @@ from django.test import Client
 from django.utils import timezone
 
 from dmsweb.accounts.models import User
-from node.models import Node, Volume
+from node.models import Node, Peer, Volume
 from tests.unit.deployments import world
 from tests.unit.deployments.change.conftest import Scene, service, shop
 
@@ -158,6 +158,14 @@ def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
     pages.post("change/", 302, source=source, base=1, apply=1)
     for page in (review, pages.get(), pages.get("change/"), pages.get("versions/")):
         assert "${secret:KEY}" in page and "open-sesame" not in page
+
+
+def test_the_move_page_offers_other_sites_to_those_who_see_them(scene: Scene, pages: Pages) -> None:
+    Peer.objects.create(did="did:key:z6MkLab", name="the lab")
+    assert "the lab" not in pages.get("move/")
+    scene.key = scene.ask("new", scene.root, Ensemble=shop(), Name="other")["EnsembleID"]
+    scene.work()
+    assert "the lab" in Pages(scene, "root").get("move/")
 
 
 def test_a_move_is_reviewed_followed_and_cancelled(scene: Scene, pages: Pages) -> None:
