@@ -76,7 +76,7 @@ class DeploymentPage:
     manifest: dict[str, Any]
     update: Progress | None = None
     move: Moving | None = None
-    # The steps are those of a launch. After an update, their times would mix its rounds with those of the launch.
+    # The steps are those of a launch. Their times would mix its rounds with those of an update or a standby.
     has_steps: bool = True
     queue: Place | None = None
     notices: Sequence[str] = ()
@@ -231,7 +231,8 @@ def deployment_page(
         manifest=manifest_of(deployment),
         update=progress_of(deployment, last, [*allocations, *aside]) if last and not last.origins else None,
         move=moving_of(deployment, last) if last and last.origins else None,
-        has_steps=last is None or (deployment.status in LAUNCH and not deployment.launched),
+        has_steps=not (last or _sought_standby(deployment))
+        or (deployment.status in LAUNCH and not deployment.launched),
         queue=standing([deployment]).get(deployment.pk),
         web_ports=PROBES.http_ports(allocations),
         results=_results(events),
@@ -239,6 +240,10 @@ def deployment_page(
         notices=[event.text for event in events if event.data.get("in_vain")],
         warnings=warnings_of(deployment),
     )
+
+
+def _sought_standby(deployment: Deployment) -> bool:
+    return deployment.attempt > 1 and deployment.bid_requests.exclude(standby="").exists()
 
 
 def _listed(rows: QuerySet[Allocation]) -> QuerySet[Allocation]:
