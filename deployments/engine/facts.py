@@ -112,7 +112,7 @@ class Facts:
 
     @property
     def launching(self) -> bool:
-        """Whether it starts as a whole, so that it is placed as a whole, too."""
+        """Whether it starts as a whole. Only then does it have a deadline, and fail with one of its instances."""
         return self.running_at is None and self.status is not Status.UPDATING
 
     @cached_property

@@ -44,7 +44,7 @@ def containers(bed: Bed, key: str) -> dict[str, list[tuple[str, str, str]]]:
     found: dict[str, list[tuple[str, str, str]]] = {}
     for site in bed.sites:
         with closing(docker.DockerClient(site.docker)) as engine:
-            marked = {"label": f"{LABEL}.deployment={key}"}
+            marked = {"label": [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]}
             for one in engine.containers.list(filters=marked, ignore_removed=True):
                 name = one.labels[f"{LABEL}.allocation"].partition("~")[0].rpartition(".")[2]
                 found.setdefault(name, []).append((site.name, one.id, one.attrs["State"]["StartedAt"]))

@@ -92,7 +92,7 @@ class Shop:
 
     def containers(self) -> dict[str, Container]:
         found = self.engine.containers.list(
-            filters={"label": f"{LABEL}.deployment={self.key}"}, ignore_removed=True
+            filters={"label": [f"{LABEL}.deployment={self.key}", f"{LABEL}.allocation"]}, ignore_removed=True
         )
         return {
             one.labels[f"{LABEL}.allocation"].partition("~")[0].rpartition(".")[2]: one

@@ -54,12 +54,9 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
 def fail(facts: Facts, now: datetime) -> Iterator[Action]:
     """Fail a deployment that cannot be launched. Once it has run, it fails only when nothing is left of it."""
     # The orchestrator decides about a launch, unless it expects its provider to do so.
-    if facts.running_at is not None or (facts.job is not None and not (facts.job.whole and facts.launching)):
+    if not facts.launching or (facts.job is not None and not facts.job.whole):
         return
-    action = _late(facts, now) or _broken(facts)
-    if facts.launching:  # or else a part of it runs, and the rest asks for a place until the deadline
-        action = _forbidden(facts) or action or _unplaced(facts, now)
-    if action:
+    if action := _forbidden(facts) or _late(facts, now) or _broken(facts) or _unplaced(facts, now):
         spared = [str(one) for one in facts.predecessors if not one.stopping]
         yield Fail(f"{action.reason}; {', '.join(spared)} keeps running", action.lines) if spared else action
 
