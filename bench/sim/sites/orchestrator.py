@@ -85,7 +85,9 @@ class Orchestrated(Deployment):
             previous, since = rows.version if rows.update.back else rows.update.other, rows.update.round
         self._closes_at = None
         self.store(version=version)
-        if any(one.begun for one in rows.instances) if rows.ended else rows.running_at is not None:
+        if not rows.ended and any(one.desired is Desired.RUN for one in rows.current.values()):
+            self.store(running_at=rows.running_at or self.world.now)
+        if any(one.begun for one in rows.instances) if rows.ended else self.rows.running_at is not None:
             patience_s, now = DEADLINE.total_seconds(), self.world.now
             times: dict[str, Any] = {"patience_s": patience_s, "changed_at": now}
             self.store(

@@ -6,7 +6,7 @@ The caller holds the lock of the deployment's row, and has checked the version a
 from __future__ import annotations
 
 from collections.abc import Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
@@ -38,8 +38,8 @@ def change_to(
 ) -> Update | None:
     """Make a new version the wanted one, for the person `name`.
 
-    Return its update. An ended deployment starts again. One that has never run, or has ended and is only tasks, has
-    nothing to go back to, and no update.
+    Return its update. An ended deployment starts again. One that has yet to start anything, or has ended and has never
+    run or is only tasks, has nothing to go back to, and no update.
     """
     refuse_change(deployment)
     previous, since = deployment.version_id, deployment.attempt
@@ -53,9 +53,14 @@ def change_to(
     text = f"{name} applied version {version.number}" + (f": {version.note}" if version.note else "")
     record(deployment, EventKind.UPDATE, text, actor=version.author, version=version.number)
     ended = deployment.status in states.TERMINAL
-    watched = (
-        has_run(deployment) and not deployment.only_tasks if ended else deployment.running_at is not None
-    )
+    if (
+        not ended
+        and not deployment.running_at
+        and deployment.allocations.filter(desired=Desired.RUN).exists()
+    ):
+        deployment.running_at = now  # the launch is over: an update takes care of what has begun to run
+        deployment.save(update_fields=["running_at"])
+    watched = has_run(deployment) and not deployment.only_tasks if ended else bool(deployment.running_at)
     if watched:
         begun = Update(
             version=version,
@@ -67,11 +72,9 @@ def change_to(
         )
         course.begin(deployment, begun, now)
     else:
-        deployment.deadline_at = now + timedelta(seconds=deadline_seconds(deadline_s))
-        deployment.save(update_fields=["deadline_at"])
         publications_follow(deployment)
     if ended and not watched and not deployment.only_tasks:
-        # Only a launch that is placed as a whole fails at once without a place.
+        # Only a launch that is placed as a whole has a deadline, and fails with one of its instances.
         deployment.allocations.exclude(status=Allocation.Status.COMPLETED).update(desired=Desired.RETIRE)
     update = deployment.update
     if ended:

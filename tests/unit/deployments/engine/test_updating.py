@@ -21,7 +21,7 @@ from deployments.rules import states
 from deployments.rules.versions import only
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
-from tests.unit.deployments.updating import changed, played, service, tree, worked
+from tests.unit.deployments.updating import changed, played, service, tree
 
 pytestmark = pytest.mark.django_db
 
@@ -286,23 +286,13 @@ def test_a_provider_can_count_a_service_without_what_it_depends_on() -> None:
     assert len(demand_of(only(ensemble, ["web"])).parts) == 1
 
 
-@pytest.mark.parametrize("fault", ["crashes", "fits nowhere"])
-def test_a_bad_version_that_is_applied_during_the_launch_fails_it(fault: str) -> None:
+def test_a_bad_version_that_is_applied_during_the_launch_goes_back() -> None:
     row = world.submit(
         world.make_node(), world.make_owner(), tree(db=service(), web=service(depends_on=["db"]))
     )
     deployment_advance(row.pk)
-    world.started(row.allocations.get(name="db"))
-    changed(row, tree(db=service(), web=service(2, cores=900 if fault == "fits nowhere" else 0.25)))
-    if fault == "crashes":
-        while deployment_advance(row.pk) and not row.allocations.filter(version__number=2).exclude(
-            execution_id=""
-        ):
-            worked(row)
-        world.ended(row.allocations.get(name="web"), "exit_code", 1)
-    else:
-        played(row)
-        assert row.status == "Updating"
-        Deployment.objects.update(deadline_at=timezone.now())
+    world.started(db := row.allocations.get(name="db"))
+    changed(row, tree(db=service(), web=service(2, cores=900, depends_on=["db"])))
     played(row)
-    assert row.status == "Failed" and ("web" if fault == "crashes" else "900 cores") in row.reason
+    assert (row.status, row.version.number, row.updates.get().state) == ("Running", 1, "undone")
+    assert "900 cores" in row.updates.get().reason and row.allocations.get(name="db", status="running") == db

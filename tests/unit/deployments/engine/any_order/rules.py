@@ -104,7 +104,8 @@ def the_status_is_true(network: Network, deployment: Orchestrated) -> None:
         assert facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED), "an update does not end"
         assert facts.status is Status.UPDATING
         return
-    flaws = {network.flaws.get(one.hash) for one in facts.version.values()}
+    # The instances of a bad version stay if going back has failed, too.
+    flaws = {network.flaws.get(one.hash) for one in (*facts.version.values(), *facts.live)}
     hopeless = not flaws.isdisjoint((Flaw.NEVER_HEALTHY, Flaw.TOO_LARGE))
     if facts.status is Status.UPDATING and (hopeless or _needs_a_second_part(network, facts)):
         return
