@@ -54,14 +54,9 @@ class Project:
         """Write the file with the present versions."""
 
         def service(version: int, **more: Any) -> dict[str, Any]:
+            # With a limit of cores, the program's own start would take longer than all that is measured.
             command = ["service", f"v{version}", "0"]
-            return {
-                "image": versions.IMAGE,
-                "command": command,
-                "init": True,
-                "mem_limit": "64m",
-                "cpus": 0.15,
-            } | more
+            return {"image": versions.IMAGE, "command": command, "init": True, "mem_limit": "64m"} | more
 
         public = f"127.0.0.1:{self.port}:8080"
         services = {name: service(0) for name in OTHERS}

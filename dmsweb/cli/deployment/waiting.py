@@ -117,8 +117,8 @@ def tell_end(
 
 
 def rest(began: float) -> None:
-    """Sleep until the next look: a tenth of the time since `began`. So a long wait costs the site little."""
-    time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - began) / 10)))
+    """Sleep until the next look: a thirtieth of the time since `began`. So a long wait costs the site little."""
+    time.sleep(min(POLL_MAX_S, max(POLL_S, (time.monotonic() - began) / 30)))
 
 
 def last_lines(session: Session, document: dict[str, Any]) -> None:
