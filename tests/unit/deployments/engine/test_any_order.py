@@ -29,7 +29,7 @@ from deployments.engine.rules.standby import lacking
 from deployments.engine.subjects import Instance
 from deployments.ensemble.model import CONTINUE, PAUSE, START_FIRST, STOP_FIRST, UpdateSpec
 from deployments.rules.failures import Cause
-from deployments.rules.states import AllocationStatus, Desired, Status, UpdateState
+from deployments.rules.states import AllocationStatus, Desired, PartState, Status, UpdateState
 from deployments.rules.versions import Wanted
 from tests.unit.deployments.engine.any_order import moves, rules, standbys, updates
 from tests.unit.deployments.engine.any_order.network import COPIES, NODES, Network, Step, wanted
@@ -404,6 +404,9 @@ class AmidMoves(AmidChanges):
 
 def _calm(facts: Facts) -> bool:
     paused = facts.update is not None and facts.update.state in (UpdateState.PAUSED, UpdateState.HALTED)
+    # A timeout and the longest pause before the next try may outlast QUIET_S.
+    if any(part.state is PartState.REVERTING for part in facts.parts.values()):
+        return False
     return facts.ended or paused or (facts.status is Status.RUNNING and not lacking(facts))
 
 
