@@ -475,6 +475,9 @@ class Numbers(BidNumbers):
     visit_handshake_s: float = 120.0  # a notebook accepts a WebSocket only when its kernel runs
     visit_connections_kept: int = 16  # idle ones to each port
     visit_connection_kept_s: float = 15.0
+    visit_connection_warm_s: float = (
+        0.5  # so long one to another machine takes requests that cannot be repeated
+    )
     visit_message_max_bytes: int = 64 * (1 << 20)  # of a WebSocket message from a service
     probe_s: float = 600.0  # a page looks so long for a service that does not listen yet
     probe_answer_s: float = 5.0

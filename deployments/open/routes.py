@@ -14,6 +14,7 @@ from deployments.rules import states
 from deployments.rules.states import Desired, HealthState
 from deployments.selectors import allocation_of
 from deployments.version.selectors import ensemble_in
+from node.selectors import local_ids
 
 _LEAVING = (Desired.STOP, Desired.RETIRE)
 
@@ -26,6 +27,7 @@ class Copy:
     attempt: str
     name: str
     ready: bool = field(compare=False)
+    far: bool = field(default=False, compare=False)  # on another machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,12 +55,12 @@ def route_of(deployment_id: str, name: str) -> Route:
     instances = deployment.instances.filter(named(deployment, name))
     rows = list(
         instances.filter(Q(current=True) | ~Q(status__in=states.ALLOCATION_TERMINAL))
-        .annotate(site_lost=Exists(lost), node_lost=Q(node__lost_at__isnull=False))
+        .annotate(lost=Q(Exists(lost)) | Q(node__lost_at__isnull=False), far=~Q(node=local_ids()[0]))
         .order_by("name")
         .only("name", "ensemble_node", "execution_id", "current", "desired", "status", "health", "up_at")
     )
     running = [
-        Copy(row.pk, row.execution_id, row.name, _works(row) and not (row.site_lost or row.node_lost))
+        Copy(row.pk, row.execution_id, row.name, _works(row) and not row.lost, row.far)
         for row in rows
         if row.current and row.status == Allocation.Status.RUNNING and row.desired not in _LEAVING
     ]

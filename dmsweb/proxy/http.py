@@ -28,14 +28,12 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[ServicePort, dict[Copy, list[tuple[float, ServiceConnection]]]] = {}
 
-    def take(self, port: ServicePort, copy: Copy) -> ServiceConnection | None:
-        """Return the connection that was used last, if one is still open."""
+    def take(self, port: ServicePort, copy: Copy, idle_s: float) -> ServiceConnection | None:
+        """Return the connection that was used last, if it is still open and has rested for less than `idle_s`."""
         idle = self._idle.get(port, {}).get(copy, [])
-        while idle:
-            since, connection = idle.pop()
-            if not connection.lost and time.monotonic() - since < NUMBERS.visit_connection_kept_s:
+        while idle and time.monotonic() - idle[-1][0] < idle_s:
+            if not (connection := idle.pop()[1]).lost:
                 return connection
-            connection.close()
         return None
 
     def give(self, port: ServicePort, copy: Copy, connection: ServiceConnection) -> None:
@@ -90,13 +88,15 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
     has_body = b"transfer-encoding" in given or given.get(b"content-length", b"0") != b"0"
     if has_body and b"content-length" not in given:
         headers = [*headers, (b"transfer-encoding", b"chunked")]
-    # Only such a request may be sent twice. A kept connection may turn out to be closed, so no other gets one.
-    reuse = repeatable = scope["method"] in SAFE and not has_body
+    # Only such a request may be sent twice, which it has to be if its kept connection turns out to be closed.
+    repeatable, reuse = scope["method"] in SAFE and not has_body, True
     path = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
     port = way.port
 
     async def connected(copy: Copy) -> tuple[Copy, ServiceConnection, bool]:
-        if reuse and (kept := POOL.take(port, copy)):
+        # A new way to another machine needs TLS and a WebSocket. Servers keep one open that they have just used.
+        idle_s = NUMBERS.visit_connection_kept_s if repeatable else NUMBERS.visit_connection_warm_s * copy.far
+        if reuse and (kept := POOL.take(port, copy, idle_s)):
             return copy, kept, True
         _, made = await connect_to(copy.key, port.number, ServiceConnection)
         assert isinstance(made, ServiceConnection)

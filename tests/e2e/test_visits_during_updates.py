@@ -131,6 +131,8 @@ def test_no_request_fails_on_this_site(site: Site, image: str) -> None:
 def test_no_request_fails_on_another_site_or_on_both(sites: tuple[Site, Site], image: str) -> None:
     asking, _ = sites
     with changed_under_load(asking, image) as web:
+        with web.client() as http:
+            assert len({http.post("/", content=b"row").json()["client"][1] for _ in range(20)}) < 10
         onboard_when_free(asking)
         web.change("update/scale", ID=web.key, Replicas={"one": 2}, Spread=True)
         assert len({row["node"] for row in info(asking, web.key)["Allocations"]}) == 2

@@ -101,6 +101,7 @@ async def _http(scope: dict[str, Any], receive: Any, send: Any) -> None:
         seen = {name.decode(): value.decode("latin-1") for name, value in scope["headers"]}
         told = {"path": path, "query": scope["query_string"].decode(), "headers": seen}
         told |= {"host": os.uname().nodename, "version": os.environ.get("VERSION", "")}
+        told["client"] = scope.get("client")
         body = json.dumps(told).encode()
         headers += [
             (b"set-cookie", b"mine=1; Domain=localhost; Path=/"),
