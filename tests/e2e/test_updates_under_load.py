@@ -157,8 +157,10 @@ def running(key: str) -> dict[str, list[str]]:
     """Return the ids of a deployment's running containers, by service."""
     found: dict[str, list[str]] = {}
     with closing(client()) as engine:
-        for one in engine.api.containers(filters={"label": f"{LABEL}.deployment={key}"}):
-            name = one["Labels"].get(f"{LABEL}.allocation", "").partition("~")[0].rpartition(".")[2]
+        for one in engine.api.containers(
+            filters={"label": [f"{LABEL}.deployment={key}", f"{LABEL}.allocation"]}
+        ):
+            name = one["Labels"][f"{LABEL}.allocation"].partition("~")[0].rpartition(".")[2]
             found.setdefault(name, []).append(one["Id"])
     return found
 
