@@ -66,6 +66,17 @@ def _file(path: str, *, package: str) -> Callable[[], str]:
     return check
 
 
+def _conda_forge(name: str) -> Callable[[], str]:
+    def check() -> str:
+        from dmsweb.launch.testing.packages import CONDA_FORGE
+
+        if not (found := CONDA_FORGE / "bin" / name).exists():
+            raise Missing(f"{found} does not exist (./dms test installs it with micromamba)")
+        return str(found)
+
+    return check
+
+
 def _docker() -> str:
     import docker
     from docker.errors import DockerException
@@ -200,6 +211,8 @@ CHECKS: dict[str, Callable[[], str]] = {
     "caddy": _program("caddy", package="caddy"),
     "debootstrap": _program("debootstrap", package="debootstrap"),
     "compose": _program("docker-compose", package="docker-compose"),
+    "compose_5": _conda_forge("docker-compose"),
+    "buildx": _conda_forge("docker-buildx"),
     "busybox": _program("busybox", package="busybox-static"),
     "ip": _program("ip", package="iproute2"),
     "qemu": _program("qemu-system-x86_64", package="qemu-system-x86 qemu-utils"),

@@ -1,4 +1,4 @@
-"""The distribution's packages that tests need. Missing ones are installed only as root on Debian."""
+"""The programs that tests need: Debian's, which only root installs, and newer ones from conda-forge."""
 
 from __future__ import annotations
 
@@ -48,6 +48,9 @@ WANTED = {
     "gcc": ("gcc", "libc6-dev"),
     "/usr/include/*/gmp.h": ("libgmp-dev",),
 }
+# Debian 12 has no Compose and no Buildx of today. They judge the translation and the builds.
+FROM_CONDA_FORGE = ("docker-compose", "docker-buildx")
+CONDA_FORGE = Path(sys.prefix, "conda-forge")
 SERVICES = ("docker", "redis-server", "postgresql", "docker-registry", "nginx", "caddy")
 POLICY = Path("/usr/sbin/policy-rc.d")
 CLUSTER = Path("/etc/postgresql-common/createcluster.conf")
@@ -66,6 +69,26 @@ def missing() -> list[str]:
 
 def install() -> None:
     """Install missing packages. Tests that need others are skipped with the reason."""
+    _install_from_debian()
+    _install_from_conda_forge()
+
+
+def _install_from_conda_forge() -> None:
+    names = [name for name in FROM_CONDA_FORGE if not (CONDA_FORGE / "bin" / name).exists()]
+    if not names:
+        return
+    if not shutil.which("micromamba"):
+        _say(f"without micromamba, the tests that need {', '.join(names)} of conda-forge are skipped")
+        return
+    _say(f"installing {', '.join(names)} from conda-forge")
+    verb = "install" if CONDA_FORGE.exists() else "create"
+    _run(
+        ["micromamba", verb, "-y", "-q", "-p", str(CONDA_FORGE), "-c", "conda-forge", *names],
+        dict(os.environ),
+    )
+
+
+def _install_from_debian() -> None:
     names = missing()
     if not names:
         return
