@@ -17,8 +17,8 @@ from deployments.formats.entries import FILE, FOLDER
 from deployments.formats.repository import is_address
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
-from deployments.translate.files import Carried
 from deployments.translate.notes import Part
+from deployments.translate.storage.files import Carried
 from node.image.rules import full_name
 
 WHERE = "to build it, name the folder and the Dockerfile as they lie beside the compose file"

@@ -22,8 +22,6 @@ from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
 from deployments.translate.emit import header, least_bytes, lines
-from deployments.translate.files import Beside, Carried
-from deployments.translate.mounts import Sources, own_prefix, with_volumes_from
 from deployments.translate.notes import (
     LEFT_OUT,
     Files,
@@ -37,6 +35,8 @@ from deployments.translate.notes import (
 from deployments.translate.project.read import Contents, Project
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 from deployments.translate.service import Service, read_service
+from deployments.translate.storage.files import Beside, Carried
+from deployments.translate.storage.mounts import Sources, own_prefix, with_volumes_from
 
 ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
 # These say how others find a network, or what the ensemble's has anyway.

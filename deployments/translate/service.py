@@ -18,14 +18,14 @@ from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build
 from deployments.translate.container import read_container
 from deployments.translate.environment import read_environment
-from deployments.translate.files import Carried
 from deployments.translate.health import read_health
-from deployments.translate.mounts import Sources, read_mounts
 from deployments.translate.notes import Part, words
 from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
+from deployments.translate.storage.files import Carried
+from deployments.translate.storage.mounts import Sources, read_mounts
 from deployments.translate.updates import read_updates
 
 # The member in which a service says what only this program reads, and the node of a service that names none.

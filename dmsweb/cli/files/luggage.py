@@ -31,7 +31,7 @@ class Packed:
 
 
 class Luggage:
-    """Implements `deployments.translate.files.Beside` for a folder. With `packs` false, nothing can be uploaded.
+    """Implements the translator's `Beside` for a folder. With `packs` false, nothing can be uploaded.
 
     `site` fetches the repositories that are named in place of folders.
     """

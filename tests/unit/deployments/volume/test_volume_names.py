@@ -17,7 +17,7 @@ from deployments.models import Allocation, Deployment
 from deployments.outside import OUTSIDE
 from deployments.services.stop import stop_ask
 from deployments.translate import translate
-from deployments.translate.mounts import exact_name
+from deployments.translate.storage.mounts import exact_name
 from deployments.volume.told import volumes_told
 from node.models import Node
 from tests.unit.deployments import world

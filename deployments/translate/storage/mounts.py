@@ -15,9 +15,9 @@ from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.formats.entries import FILE
 from deployments.translate import members
-from deployments.translate.files import Carried
 from deployments.translate.notes import Notes, Part
 from deployments.translate.project.merge import target_of
+from deployments.translate.storage.files import Carried
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_.-]+")

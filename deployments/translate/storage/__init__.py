@@ -1,0 +1,1 @@
+"""Translate what a service stores and mounts: volumes, folders, files, configs and secrets."""
