@@ -15,6 +15,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.supplies import Supply
 from node.image.models import Image
+from node.image.rules import asked_for
 from node.machine.rules.quantities import show_bytes
 from node.machine.signals import freed
 from node.models import Node
@@ -53,6 +54,19 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
     before = images_held(node)
     rows = {row.image_id: row for row in Image.objects.filter(node=node, state=State.HERE)}
     there = {one.image_id: one for one in found}
+    # A list shows a pull or its image, never both: the look at the engine may come before the pull has reported.
+    arrived = {key: one.names for key, one in there.items() if key not in rows}
+    pulls = (
+        Image.objects.filter(node=node, state=State.PULLING).values_list("pk", "wanted") if arrived else ()
+    )
+    ended = []
+    for pull, name in pulls:
+        for key in asked_for([name], arrived):
+            if there[key].brought:
+                ended.append(pull)
+            else:  # the pull has yet to note that the site brought it
+                there.pop(key)
+                arrived.pop(key)
     new = []
     for key, one in there.items():
         values = {
@@ -77,6 +91,7 @@ def images_found(node: Node, found: Iterable[Found]) -> None:
     with transaction.atomic():
         Image.objects.bulk_create(new, ignore_conflicts=True)
         Image.objects.filter(pk__in=[row.pk for key, row in rows.items() if key not in there]).delete()
+        Image.objects.filter(pk__in=ended).delete()
         after = images_held(node)
         if after != before:
             changed(f"node.{node.pk}")

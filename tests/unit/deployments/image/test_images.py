@@ -137,6 +137,17 @@ def test_images_count_as_disk_and_unused_ones_make_room(place: Place) -> None:
     assert now is not None and now[0].free.disk_bytes == 49 * GIB
 
 
+def test_a_list_shows_a_pull_or_its_image_and_never_both(place: Place) -> None:
+    def listed():
+        return [(item["State"], item["Brought"]) for item in place.ask(place.admin, "list")["Images"]]
+
+    place.ask(place.alice, "pull", Name="web:1")
+    place.found(web=None)
+    assert [state for state, _ in listed()] == ["pulling"]
+    place.found(web=place.alice)
+    assert listed() == [("here", True)]
+
+
 def test_a_pull_says_why_it_failed_until_somebody_tries_again(place: Place) -> None:
     with pytest.raises(Refusal, match="not the name of an image"):
         place.ask(place.alice, "pull", Name="a b")
