@@ -1,0 +1,61 @@
+"""Docker Compose is the judge: each case runs with it and here, and a difference that `deploy` does not list fails.
+
+A case is a folder in `cases/` with a compose file. Each service ends, or prints `end` as its last line. `before.sh`
+prepares the folder, and each line of `allow.txt` holds the arguments of one `dms allow`.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import shutil
+import subprocess
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.judge.facts import silent_differences
+from tests.e2e.judge.sides import PATIENCE_S, on_site, with_compose
+from workers.executors.docker.images import base
+
+CASES = Path(__file__).with_name("cases")
+
+
+def prepared(case, folder):
+    """Copy a case for one side. Both copies have the same name, which is the project's."""
+    copy = folder / f"{case}-{os.getpid()}"
+    shutil.copytree(CASES / case, copy, symlinks=True)
+    if (copy / "before.sh").exists():
+        subprocess.run(["sh", "-e", "before.sh"], cwd=copy, check=True, timeout=PATIENCE_S)
+    return copy
+
+
+@pytest.mark.timeout(3 * PATIENCE_S)
+@pytest.mark.parametrize("case", sorted(one.name for one in CASES.iterdir()))
+def test_a_file_means_the_same_as_with_compose(case, site, docker_client, tmp_path, monkeypatch):
+    engine = docker_client.api
+    base.ensure(engine, timeout_s=PATIENCE_S)
+    theirs = with_compose(prepared(case, tmp_path / "compose"), engine)
+    folder = prepared(case, tmp_path / "site")
+    monkeypatch.chdir(folder)
+    allowed = (folder / "allow.txt").read_text().splitlines() if (folder / "allow.txt").exists() else []
+    with ExitStack() as undo:
+        for words in map(shlex.split, allowed):
+            site.cli("allow", *words)
+            undo.callback(site.cli, "allow", *words, "--withdraw")
+        ours = on_site(engine, site, list(theirs.facts))
+    assert ours.printed == theirs.printed
+    assert ours.facts.keys() == theirs.facts.keys()
+    silent = [
+        line
+        for name, facts in theirs.facts.items()
+        for line in silent_differences(name, facts, ours.facts[name], ours.listed)
+    ]
+    assert not silent, "\n".join(silent)
+
+
+def test_a_difference_counts_unless_deploy_lists_its_member():
+    theirs, ours = {"User": "7", "variable A": "A="}, {"User": "8"}
+    assert len(silent_differences("web", theirs, ours, ["services.db.user"])) == 2
+    assert silent_differences("web", theirs, ours, ["services.web.user", "services.web.env_file[0]"]) == []
