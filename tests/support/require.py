@@ -91,6 +91,23 @@ def _docker() -> str:
         raise Missing(f"no Docker Engine answers ({error})") from None
 
 
+def _newer_engine(name: str) -> Callable[[], str]:
+    """The check gives the name for `newer_engine`. It fetches the programs, because few runs need them."""
+
+    def check() -> str:
+        from capabilities.rules.refusal import Refusal
+        from dmsweb.launch.testing.newer.programs import install
+
+        _root()
+        try:
+            install()
+        except Refusal as refusal:
+            raise Missing(refusal.detail) from None
+        return name
+
+    return check
+
+
 def _postgres() -> str:
     versions = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), reverse=True)
     return str(versions[0]) if versions else _program("initdb", package="postgresql")()
@@ -192,6 +209,8 @@ def _never(why: str) -> Callable[[], str]:
 
 CHECKS: dict[str, Callable[[], str]] = {
     "docker": _docker,
+    "docker_28": _newer_engine("docker-28"),
+    "podman": _newer_engine("podman"),
     "postgres": _postgres,
     "pg_dump": _program("pg_dump", package="postgresql-client"),
     "redis": _program("redis-server", "valkey-server", package="redis-server"),

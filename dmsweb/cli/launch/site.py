@@ -231,14 +231,19 @@ def doctor(session: Session) -> None:
     help="Database of the tests; all: PostgreSQL, then SQLite.",
 )
 @click.option("--long", is_flag=True, help="Also run the tests that take long, as before a release.")
+@click.option(
+    "--engine",
+    type=click.Choice(["docker-28", "podman"]),
+    help="Container engine to fetch and start for the tests, as root. Default: that of the machine.",
+)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def test(session: Session, database: str, long: bool, arguments: tuple[str, ...]) -> None:
+def test(session: Session, database: str, long: bool, engine: str | None, arguments: tuple[str, ...]) -> None:
     """Run pytest and exit with its exit code."""
     from dmsweb.launch.testing.run import databases, run_tests, set_up
 
     _checkout_only()
     set_up()
-    session.exit(run_tests(arguments, databases(database), long=long))
+    session.exit(run_tests(arguments, databases(database), long=long, engine=engine))
 
 
 @verb("bench", help="Run all benchmarks, or those named, and compare the results with reference figures.")

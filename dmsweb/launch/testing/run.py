@@ -19,6 +19,7 @@ from dmsweb.launch.environment import ensure
 from dmsweb.launch.optional import network_ensure
 from dmsweb.launch.testing import packages
 from dmsweb.launch.testing.engine import docker_engine
+from dmsweb.launch.testing.newer.running import newer_engine
 
 WORKERS_MAX = 4
 NOTHING_TO_RUN = 5
@@ -31,18 +32,25 @@ def databases(wanted: str) -> tuple[str, ...]:
     return ("postgresql", "sqlite") if wanted == "all" else (wanted,)
 
 
-def run_tests(arguments: Sequence[str], on: Sequence[str] = ("sqlite",), *, long: bool = False) -> int:
+def run_tests(
+    arguments: Sequence[str],
+    on: Sequence[str] = ("sqlite",),
+    *,
+    long: bool = False,
+    engine: str | None = None,
+) -> int:
     """Run pytest with `arguments` on each database, until a run fails; return the exit code.
 
     The last line of the output is pytest's summary. On PostgreSQL only tests run that use the database of their
-    process. `long`: run the long tests, too, and try all examples.
+    process. `long`: run the long tests, too, and try all examples. `engine`: the newer container engine that the
+    tests use instead of the machine's.
     """
     if long:
         os.environ[LONG_VARIABLE] = "1"
     folder = Path(tempfile.mkdtemp(prefix="dms-tests-"))
     code = 0
     try:
-        with docker_engine(folder):
+        with _newer(engine) if engine else docker_engine(folder):
             for name in on:
                 _say(f"== tests on {name}")
                 with _database(name) as environment:
@@ -59,6 +67,13 @@ def run_tests(arguments: Sequence[str], on: Sequence[str] = ("sqlite",), *, long
     finally:
         if not os.environ.get("DMS_KEEP_TEST_HOME"):
             shutil.rmtree(folder, ignore_errors=True)
+
+
+@contextmanager
+def _newer(name: str) -> Iterator[None]:
+    with newer_engine(name) as engine, engine.entered():
+        _say(f"== engine: {name}")
+        yield
 
 
 @contextmanager
