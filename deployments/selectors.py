@@ -28,6 +28,8 @@ from deployments.models import (
     ExecSession,
     Sharing,
 )
+from deployments.rights.rules import Rights, feels_rights
+from deployments.rights.services import tight_warnings
 from deployments.rules import states
 from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
@@ -381,7 +383,16 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
     nodes = deployment.ensemble["V1"].get("nodes", {})
     redundant = any(node.get("redundancy") for node in nodes.values())
-    found = data_warnings(ensemble_in(deployment.version_id)) if redundant else []
+    ensemble = ensemble_in(deployment.version_id)
+    found = data_warnings(ensemble) if redundant else []
+    if names := {name for name, spec in ensemble.allocations.items() if feels_rights(spec)}:
+        rows = (
+            deployment.allocations.filter(rights=Rights.TIGHT)
+            .select_related("node")
+            .only("name", "node", "deployment")
+        )
+        if tight := {row.node for row in rows if row.name in names}:
+            found += tight_warnings(tight, deployment.owner)
     if len(nodes) < 2:
         return found
     placed = deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")

@@ -17,7 +17,7 @@ from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
-from deployments.bids.services.rounds import sites_to_ask
+from deployments.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.content.services import pulled
 from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.document import ensemble_document
@@ -29,6 +29,8 @@ from deployments.models import Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services.queue import refuse_full
 from deployments.quota.services import enforce, limits_of
+from deployments.rights.rules import MAY_BE_TIGHT, feels_rights
+from deployments.rights.services import rights_on, tight_warnings
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.events import EventKind
 from deployments.rules.machines import MAY_BE_APART
@@ -181,8 +183,16 @@ def deployment_submit(
 def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     """Return the warnings about an ensemble that has not been placed yet."""
     config = given.parsed.required()
-    may_be_apart = len(config.nodes) > 1 and _others_asked(owner, config)
-    return (*given.parsed.doubts, MAY_BE_APART) if may_be_apart else given.parsed.doubts
+    found = list(given.parsed.doubts)
+    if len(config.nodes) > 1 and _others_asked(owner, config):
+        found.append(MAY_BE_APART)
+    if any(map(feels_rights, config.allocations.values())):
+        found += tight_warnings(
+            [node for node in own_nodes() if not rights_on(node, owner).are_default], owner
+        )
+        if sites_to_ask(request_for(owner, config, name_of(config)))[0]:
+            found.append(MAY_BE_TIGHT)
+    return tuple(found)
 
 
 def _others_asked(owner: Identity, config: Ensemble) -> bool:

@@ -20,11 +20,12 @@ from deployments.engine.subjects import Machine
 from deployments.engine.update import moves
 from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.services.choice import round_decide
+from deployments.placement.services.choice import priced_of, round_decide
 from deployments.placement.services.commit import commit_placement
 from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
+from deployments.rights.rules import Rights
 from deployments.rules.machines import one_machine_reasons
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import narrowed
@@ -141,8 +142,17 @@ class Bidder:
                 )
                 providers = {name: bid.node for name, bid in winners.items()}
                 change, spare = change_in(facts), bool(action.standby)
+                promised = {
+                    bid.node: Rights.ALLOWED for bid in priced_of(remote.values()) if bid.terms.default_rights
+                }
                 rows = commit_placement(
-                    deployment, ensemble, providers, self._usage, change=change, spare=spare
+                    deployment,
+                    ensemble,
+                    providers,
+                    self._usage,
+                    change=change,
+                    spare=spare,
+                    promised=promised,
                 )
                 parts_open(deployment, remote, rows, now)
         except Refusal as refusal:

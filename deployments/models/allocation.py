@@ -100,6 +100,12 @@ class Allocation(Recorded, Leased):
     granted = models.JSONField(
         default=dict, blank=True, help_text="The resources that its node has committed to it."
     )
+    rights = models.CharField(
+        max_length=7,
+        blank=True,
+        default="",
+        help_text="The rights of its container: default, allowed (default by an allowance) or tight; empty: tight.",
+    )
     image = models.TextField(
         blank=True,
         help_text="The id of the image that it had last, then NAME@DIGEST of it or of the bases of its build.",

@@ -45,6 +45,8 @@ from deployments.placement.services.choice import (
 from deployments.placement.services.edges import links_between
 from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
+from deployments.rights.rules import feels_rights
+from deployments.rights.services import rights_on, tight_warnings
 from deployments.rules.machines import apart_warnings, one_machine_reasons
 from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
@@ -87,7 +89,7 @@ def previews(
         measured = usage if number == 0 else None
         first = ahead if number == 0 else ahead.on(node)
         fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
-        bidder = Bidder(node, NOBODY, 0, now, fitting.spare(), hosts[node.pk])
+        bidder = Bidder(node, NOBODY, 0, now, fitting.spare(), hosts[node.pk], rights_on(node, owner))
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
         for asked in requested.nodes:
@@ -272,8 +274,22 @@ def plan(
             _short(config.nodes[name], len(found))
             for name, found in standbys.items()
             if len(found) < config.nodes[name].redundancy
-        ],
+        ]
+        + tight_warnings(_tight(config, providers, priced), owner),
     )
+
+
+def _tight(config: Ensemble, providers: Mapping[str, Node], priced: Iterable[Priced]) -> set[Node]:
+    """Return the chosen nodes on which containers would get the tight rights."""
+    return {
+        bid.node
+        for bid in priced
+        if providers.get(bid.ensemble_node) == bid.node
+        and not bid.terms.default_rights
+        and any(
+            feels_rights(config.allocations[name]) for name in config.nodes[bid.ensemble_node].allocations
+        )
+    }
 
 
 def _standbys(

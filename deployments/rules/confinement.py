@@ -51,7 +51,7 @@ _SECURITY_KEYS: Final = _names(
 USUAL_CAPABILITIES: Final = _names(
     "CHOWN DAC_OVERRIDE FOWNER FSETID KILL NET_BIND_SERVICE SETFCAP SETGID SETPCAP SETUID"
 )
-_SAFE_SECURITY: Final = _names("no-new-privileges no-new-privileges:true no-new-privileges=true")
+SAFE_SECURITY: Final = _names("no-new-privileges no-new-privileges:true no-new-privileges=true")
 _SAFE_RUNTIMES: Final = frozenset({"", "default", "runc", "kata"})
 _SOURCE_KEYS: Final = _names("src source hostpath host device from")
 _VOLUME_KEYS: Final = _names("volume volumes bind binds mount mounts volumemounts hostmounts")
@@ -182,7 +182,7 @@ def _option(name: str, value: Any, where: str, folder: str) -> Iterator[Found]:
     elif name == "oomscoreadj":
         if not _sooner(value):
             yield "security_options", where, "it would end after other programs of the machine"
-    elif name in _SECURITY_KEYS and _given(value) and not _within(value, _SAFE_SECURITY):
+    elif name in _SECURITY_KEYS and _given(value) and not _within(value, SAFE_SECURITY):
         yield "security_options", where, "it changes the confinement of the workload"
     elif name == "runtime" and not all(t.strip().casefold() in _SAFE_RUNTIMES for t in _texts(value)):
         yield "security_options", where, "it asks for another runtime than runc or kata"

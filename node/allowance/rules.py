@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import posixpath
 import shlex
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Reason
 
 HOST_PATHS: Final = "host_paths"
 DEVICES: Final = "devices"
+DEFAULT_RIGHTS: Final = "default_rights"
 DEVICE_FOLDER: Final = "/dev/"
 # The bid request of another site does not name its paths. The commit does, and is checked again.
 UNNAMED: Final = " ?"
@@ -64,6 +65,10 @@ ALLOWANCES: Final[Mapping[str, Meaning]] = {
     "security_options": Meaning(
         lets="change seccomp, AppArmor and other confinement",
         instead="leave the option out",
+    ),
+    DEFAULT_RIGHTS: Meaning(
+        lets="have Docker's default rights in place of the tight set, as chroot, sudo and ping need them",
+        instead="do without raw sockets, chroot, device files and setuid programs",
     ),
 }
 
@@ -150,10 +155,13 @@ class Way:
     by: str = "an administrator of the node"
     node: str = ""
 
-    def to(self, needed: str) -> str:
-        """Return the hint for the allowance `needed`: whom to ask, and for which command."""
-        wanted = name_of(needed) if needed.endswith(UNNAMED) else needed
-        name, _, path = wanted.partition(" ")
-        words = [DMS, "allow", name, *([path] if path else []), "--for", self.whom]
-        command = shlex.join(words + (["--node", self.node] if self.node else []))
-        return f"ask {self.by} to run: {command}"
+    def to(self, *needed: str) -> str:
+        """Return the hint for the allowances `needed`: whom to ask, and for which command."""
+        return f"ask {self.by} to run: {self.command(needed)}"
+
+    def command(self, needed: Iterable[str]) -> str:
+        """Return the command that gives the allowances."""
+        words = [DMS, "allow"]
+        for one in needed:
+            words += one.removesuffix(UNNAMED).split(" ", 1)
+        return shlex.join([*words, "--for", self.whom, *(["--node", self.node] if self.node else [])])

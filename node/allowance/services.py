@@ -53,12 +53,16 @@ def way_to(node: Node, asker: Identity) -> Way:
     """Return who can give `asker` an allowance, and whom the command must name."""
     several = node.name if Node.objects.count() > 1 else ""
     if asker.kind != Identity.Kind.USER:
-        by = f"an administrator of {node.name} (other sites need an allowance for everybody)"
-        return Way(EVERYBODY, by, several)
+        return way_for_guests(node.name, several)
     people = Identity.objects.filter(user__is_superuser=True, user__is_active=True).order_by("name")
     names = ", ".join(people.values_list("name", flat=True)[:NAMED_MOST])
     who = f"an administrator of {node.name}" + (f" ({names})" if names else "")
     return Way(asker.name or asker.did, who, several)
+
+
+def way_for_guests(name: str, option: str = "") -> Way:
+    """Return who can give other sites an allowance on the node of this name. `option` is the command's `--node`."""
+    return Way(EVERYBODY, f"an administrator of {name} (other sites need an allowance for everybody)", option)
 
 
 def allowance_give(call: Call, name: str, path: str, whom: Sequence[str]) -> None:

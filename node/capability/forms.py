@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import seconds
 from node.capability.rules.location import CONTINENTS
 from node.capability.rules.money import Rates, Unclear
-from node.capability.rules.preferences import DAYS
+from node.capability.rules.preferences import DAYS, TIGHT
 from node.capability.services import PLACE, rates_of
 from node.models import Node
 
@@ -30,6 +30,7 @@ _FIELDS = {
     "Preferences.opening_hours": "hours",
     "Preferences.lock_bids": "lock_bids",
     "Preferences.idle_gpus": "idle_gpus",
+    "Preferences.container_rights": "container_rights",
     "Preferences.prefer": "prefer",
     "Preferences.ports_own_site": "ports_own_site",
     "Preferences.ports_other_sites": "ports_other_sites",
@@ -104,6 +105,12 @@ class CapabilityForm(forms.Form):
         max_length=200,
         label="Weights for the choice among bids",
         help_text="Weights, such as price 8, rtt 2, known 3; empty: the usual ones. An ensemble can set its own.",
+    )
+    container_rights = forms.ChoiceField(
+        required=False,
+        label="Rights of containers for people of this site",
+        choices=[("", "Docker's default"), (TIGHT, "tight, as for other sites")],
+        help_text="With tight rights chroot, sudo and ping may fail. Deployments keep theirs until their next version.",
     )
     ports_own_site = forms.CharField(
         required=False,
@@ -201,6 +208,7 @@ class CapabilityForm(forms.Form):
                 "lock_bids": data["lock_bids"],
                 "idle_gpus": data["idle_gpus"],
                 "prefer": data["prefer"],
+                "container_rights": data["container_rights"],
                 "ports_own_site": data["ports_own_site"].strip(),
                 "ports_other_sites": data["ports_other_sites"].strip(),
             },
@@ -222,7 +230,7 @@ class CapabilityForm(forms.Form):
                 "area"
                 if isinstance(widget, forms.Textarea)
                 else "choice"
-                if field.name == "continent"
+                if isinstance(widget, forms.Select)
                 else "line"
             )
             yield {"field": field, "kind": kind}
@@ -246,6 +254,7 @@ def _initial(node: Node) -> dict[str, Any]:
         "lock_bids": f"{lock_s:g}" if lock_s else "",
         "idle_gpus": f"{notice_h:g}" if notice_h else "",
         "prefer": ", ".join(f"{name} {weight:g}" for name, weight in preferences.get("prefer", {}).items()),
+        "container_rights": preferences.get("container_rights", ""),
         "ports_own_site": preferences.get("ports_own_site", ""),
         "ports_other_sites": preferences.get("ports_other_sites", ""),
         "zone": hours.get("zone", ""),

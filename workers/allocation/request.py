@@ -19,8 +19,12 @@ from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.model import AllocationSpec
 from deployments.image.kept import image_ran, image_to_run
 from deployments.models import Allocation, Deployment
+from deployments.rights.rules import LACKS, Rights
+from deployments.rights.services import rights_on
 from deployments.rules.confinement import violations
+from deployments.services.timeline import node_notice
 from deployments.version.selectors import ensemble_in
+from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
@@ -117,12 +121,23 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         scripts=tuple((name, scripts[name]) for name in spec.provision),
         work_dir=work_dir(allocation),
         allowances=allowances,
+        default_rights=_rights_at_start(allocation).are_default,
         of_other_site=bool(allocation.deployment.site),
         for_other_site=bool(allocation.deployment.site) and not settings.REGISTRY_LOGIN_FOR_PEERS,
         too_large=partial(full_for, allocation.node, allocation.owner_id),
         progress=progress,
         cancelled=cancelled,
     )
+
+
+def _rights_at_start(instance: Allocation) -> Rights:
+    """Return the set for the next attempt of an instance, and record it if the allowance has been withdrawn."""
+    rights = Rights(instance.rights)
+    if rights == Rights.ALLOWED and not rights_on(instance.node, instance.owner).are_default:
+        Allocation.objects.filter(pk=instance.pk).update(rights=Rights.TIGHT)
+        node_notice(instance, f"the allowance {DEFAULT_RIGHTS} is withdrawn: it runs {LACKS}")
+        return Rights.TIGHT
+    return rights
 
 
 def _joined(allocation: Allocation, spec: AllocationSpec) -> str:

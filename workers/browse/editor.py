@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from typing import IO, Any, Final
 
 from workers.browse.packer import read_on
-from workers.browse.tree import CHUNK_BYTES, FILE, FOLDER, Fault, Place, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, Place, facts, shown
 
 # Always the same name, so that a repetition replaces what an interruption has left.
 NEW: Final = ".dms-new"
@@ -74,7 +74,7 @@ def _look(place: Place | None, asked: dict[str, Any], say: Say) -> None:
 
 def _opened(place: Place) -> int:
     """Open the file or folder that was found at a place, and nothing that has replaced it since."""
-    handle = os.open(place.name, FILE, dir_fd=place.folder)
+    handle = place.open()
     if place.status is None or not os.path.samestat(os.fstat(handle), place.status):
         os.close(handle)
         raise Fault("changed", f"{shown(place.name)} is being changed")

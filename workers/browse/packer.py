@@ -9,7 +9,7 @@ from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
-from workers.browse.tree import CHUNK_BYTES, FILE, FOLDER, MODE_BITS, NS, Fault, Place, Tree, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, MODE_BITS, NS, Fault, Place, Tree, facts, shown
 
 TYPES: Final = {"folder": tarfile.DIRTYPE, "file": tarfile.REGTYPE, "link": tarfile.SYMTYPE}
 NO_CONTENT: Final = "is no file, folder or link"
@@ -97,7 +97,7 @@ class Packer:
             if first != path:
                 info.type, info.linkname = tarfile.LNKTYPE, first
             else:
-                handle = os.open(place.name, FILE, dir_fd=place.folder)
+                handle = place.open()
                 status = os.fstat(handle)
                 info.size = status.st_size
         info.mode, info.mtime = status.st_mode & MODE_BITS, status.st_mtime_ns // NS

@@ -23,7 +23,7 @@ from typing import IO, Any, Final
 
 from workers.browse.editor import edit
 from workers.browse.packer import packed, read_on
-from workers.browse.tree import CHUNK_BYTES, FILE, FOLDER, Fault, Place, Tree, facts, shown
+from workers.browse.tree import CHUNK_BYTES, FOLDER, Fault, Place, Tree, facts, shown
 from workers.browse.unpacker import Rules, unpacked
 
 OF_KERNEL: Final = frozenset(
@@ -57,7 +57,7 @@ def content(tree: Tree, path: str, first: int, most: int) -> tuple[dict[str, Any
     place = tree.existing(path)
     if place.kind != "file":
         raise Fault("not_a_file", f"{path} is no file")
-    handle = os.open(place.name, FILE, dir_fd=place.folder)
+    handle = place.open()
     size = max(0, os.fstat(handle).st_size - first)
     size = min(size, most) if most else size
     os.lseek(handle, first, os.SEEK_SET)

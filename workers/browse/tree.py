@@ -44,6 +44,16 @@ class Place:
         """folder, file, link, or other; empty if nothing is there."""
         return kind_of(self.status.st_mode) if self.status else ""
 
+    def open(self) -> int:
+        """Open the file or folder. A workload may put a device in its place, and root must never open one."""
+        pinned = os.open(self.name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=self.folder)
+        try:
+            if self.kind not in ("file", "folder") or kind_of(os.fstat(pinned).st_mode) != self.kind:
+                raise Fault("changed", f"{shown(self.name)} is being changed")
+            return os.open(f"/proc/self/fd/{pinned}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        finally:
+            os.close(pinned)
+
 
 def kind_of(mode: int) -> str:
     """Return the name of a type of files."""

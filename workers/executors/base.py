@@ -160,6 +160,8 @@ class ExecutionRequest:
     scripts: tuple[tuple[str, bytes], ...] = ()
     work_dir: Path
     allowances: frozenset[str] = frozenset()
+    # A container gets Docker's default rights, and not the tight set.
+    default_rights: bool = False
     # Texts that no stored log of the execution may contain.
     covers: Covers = field(default=Covers(), repr=False)
     # A workload of another site must not use the registry logins of this machine's operator.

@@ -41,6 +41,7 @@ class Terms:
     `beside`: why the node can run this ensemble node only instead of others that it bids for.
     `coordinates`: the place of the node.
     `guests`: how virtual machines run there, `kvm` or `emulated`; only where one is requested.
+    `default_rights`: containers get Docker's default rights there, and not the tight set.
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
@@ -54,9 +55,11 @@ class Terms:
     beside: tuple[Mapping[str, object], ...] = ()
     coordinates: Coordinates | None = None
     guests: str = ""
+    default_rights: bool = False
 
     def document(self) -> dict[str, Any]:
         """Return the terms as JSON, with numbers as text, so that all sites sign the same bytes."""
+        optional = {"Guests": self.guests, "Rates": dict(self.rates), "DefaultRights": self.default_rights}
         return {
             "Price": dict(self.price),
             "Load": _text(self.load),
@@ -67,7 +70,7 @@ class Terms:
             "Free": {name: str(count) for name, count in sorted(self.free.items())},
             "Beside": [dict(reason) for reason in self.beside],
             "Coordinates": [_text(degrees) for degrees in self.coordinates or ()],
-        } | {name: value for name, value in (("Guests", self.guests), ("Rates", dict(self.rates))) if value}
+        } | {name: value for name, value in optional.items() if value}
 
     @classmethod
     def parse(cls, body: Mapping[str, Any]) -> Terms:
@@ -89,6 +92,7 @@ class Terms:
             beside=_reasons(body.get("Beside")),
             coordinates=coordinates_read(body["Coordinates"]) if body.get("Coordinates") else None,
             guests=str(body.get("Guests") or "")[:40],
+            default_rights=body.get("DefaultRights") is True,
         )
 
 

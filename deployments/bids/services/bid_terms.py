@@ -14,6 +14,7 @@ from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import Terms, bid_sign, refusal_sign
 from deployments.bids.services.locks import lock_s
 from deployments.ensemble.members.machine import KVM
+from deployments.rights.rules import Rights
 from deployments.rules.reasons import Line
 from node.capability.services import coordinates_of, place_of, rates_of
 from node.machine.rules.ledger import UNITS
@@ -42,6 +43,7 @@ class Bidder:
         now: datetime,
         spare: Spare,
         host: str,
+        rights: Rights = Rights.TIGHT,
     ) -> None:
         """`host`: the host name or address of the node's public ports, from `hosts_of`."""
         self.node, self.ensemble_id, self.nonce = node, ensemble_id, nonce
@@ -54,6 +56,7 @@ class Bidder:
         self._free = spare.whole
         self._spare = in_units(spare.free) | {PORTS: spare.ports}
         self._host = host
+        self._rights = rights
 
     def offer(
         self, asked: RequestedNode, beside: Sequence[Line] = (), gpu_nodes: int | None = None
@@ -80,6 +83,7 @@ class Bidder:
             beside=tuple(beside),
             coordinates=coordinates_of(self.node),
             guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
+            default_rights=self._rights.are_default,
         )
 
     def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:

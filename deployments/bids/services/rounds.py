@@ -23,6 +23,7 @@ from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_named
 from deployments.models import Bid, BidRequest, Deployment, Part
+from deployments.rights.services import rights_on
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import Line, complete, line
@@ -110,7 +111,9 @@ def own_answers(
         first = ahead if number == 0 else ahead.on(node)
         fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
         spare = fitting.spare(own=not request.site)
-        bidder = Bidder(node, request.ensemble_id, request.round, now, spare, hosts[node.pk])
+        bidder = Bidder(
+            node, request.ensemble_id, request.round, now, spare, hosts[node.pk], rights_on(node, owner)
+        )
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
         if request.site and request.pk:

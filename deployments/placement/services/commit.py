@@ -21,6 +21,8 @@ from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
 from deployments.models import Allocation, Deployment
 from deployments.placement.services.neighbours import Neighbours, Placed
+from deployments.rights.rules import Rights
+from deployments.rights.services import rights_placed
 from deployments.rules import states
 from deployments.rules.runtime import allocation_limits
 from deployments.rules.states import Desired
@@ -39,11 +41,13 @@ def commit_placement(
     attempts: Mapping[str, int] = MappingProxyType({}),
     change: Change = NO_CHANGE,
     spare: bool = False,
+    promised: Mapping[Node, Rights] = MappingProxyType({}),
 ) -> list[Allocation]:
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
     `providers` has the node of each ensemble node, and `attempts` how often allocations were started on other sites.
-    `spare`: they are a standby. Raise Refusal with every reason if one commit fails.
+    `spare`: they are a standby. `promised` has the rights that nodes of other sites have named in their bids.
+    Raise Refusal with every reason if one commit fails.
     """
     keys = _keys(deployment)
     wanted = wanted_in(deployment.version_id) if change.outdated else {}
@@ -56,6 +60,7 @@ def commit_placement(
             items.setdefault(node, []).append(neighbours.item(placed[name]))
     granted = _commit(deployment, items, usage, _until(deployment), change.outdated)
     depth, limits = levels(ensemble), allocation_limits(ensemble)
+    rights = {**promised, **rights_placed(deployment, providers.values())}
     rows = []
     for node_name, node in providers.items():
         for name in ensemble.nodes[node_name].allocations:
@@ -80,6 +85,7 @@ def commit_placement(
                 executor=spec.executor,
                 spec=allocation_document(spec),
                 granted=(grant.resources if grant else needed(spec.resources)).document(),
+                rights=rights.get(node, Rights.TIGHT),
                 lasts_s=limits.get(name) if grant else None,
                 level=depth[name],
                 awaited_to_end=spec.ready_when == COMPLETED,

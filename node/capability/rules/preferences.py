@@ -32,6 +32,9 @@ GUEST_HOURS: Final = "guest_hours"
 PREFER: Final = "prefer"
 # The preference that ends work which leaves its GPUs idle.
 IDLE_GPUS: Final = "idle_gpus"
+# The preference that gives the containers of this site's people the tight rights of guests.
+CONTAINER_RIGHTS: Final = "container_rights"
+DEFAULT, TIGHT = "default", "tight"
 IDLE_MOST_H: Final = 720.0
 _CLOCK = re.compile(r"([01][0-9]|2[0-3]):([0-5][0-9])|24:00")
 _DID = re.compile(r"did:[a-z0-9]+:\S{1,250}")
@@ -347,6 +350,12 @@ def _read_notice(value: Any) -> float:
     return float(value)
 
 
+def _read_rights(value: Any) -> str:
+    if value not in (DEFAULT, TIGHT):
+        raise Unclear(f"write {DEFAULT} or {TIGHT}")
+    return str(value)
+
+
 def _read_ports(value: Any) -> str:
     try:
         return str(PortRange.parse(str(value)))
@@ -385,6 +394,11 @@ register(
 )
 register(
     Policy(IDLE_GPUS, "hours from the notice to the end of work with idle GPUs", _read_notice, _judge_nothing)
+)
+register(
+    Policy(
+        CONTAINER_RIGHTS, "rights of containers of this site: default or tight", _read_rights, _judge_nothing
+    )
 )
 register(Policy(OWN_SITE, "public ports for people of this site", _read_ports, _judge_nothing))
 register(Policy(OTHER_SITES, "public ports for other sites", _read_ports, _judge_nothing))

@@ -55,9 +55,6 @@ MEMBERS = {
     "way-out": ("networks", "network_mode"),
 }
 NOT_YET = {
-    "CapDrop",  # rights
-    "SecurityOpt",  # rights
-    #
     "exposed",  # order
     #
     "mount",  # mounts

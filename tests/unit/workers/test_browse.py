@@ -273,3 +273,13 @@ def test_what_a_page_shows_of_a_file() -> None:
     assert table("a,b", "x.txt") is None
     assert picture(b"\x89PNG\r\n\x1a\n....") == "image/png"
     assert picture(b"<svg onload='alert(1)'>") == picture(b"<html>") == ""
+
+
+def test_what_has_taken_the_place_of_a_file_is_not_opened(tmp_path: Path) -> None:
+    (tmp_path / "note").write_text("text")
+    with Tree(os.open(tmp_path, os.O_RDONLY)) as tree:
+        place = tree.existing("note")
+        (tmp_path / "note").unlink()
+        os.mkfifo(tmp_path / "note")
+        with pytest.raises(Fault, match="is being changed"):
+            place.open()

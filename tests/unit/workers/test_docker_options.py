@@ -7,11 +7,13 @@ from typing import Any
 import pytest
 
 from deployments.ensemble import parse
+from deployments.rights.rules import DROPPED
 from deployments.rules.confinement import violations
 from node.allowance.rules import ALLOWANCES
 from tests.unit.workers.test_docker_spec import AROUND, request
-from workers.executors.docker.rules import container, rights, state
+from workers.executors.docker.rules import container, state
 from workers.executors.docker.rules.healthcheck import image_check
+from workers.executors.docker.starting.resuming import fingerprint
 
 TEXT = """
 version: "V1"
@@ -50,7 +52,7 @@ def made(option: str, **changes: Any) -> dict[str, Any]:
         ("pids_limit: -1", "PidsLimit", AROUND.pids_max),
         ("oom_score_adj: 500", "OomScoreAdj", 500),
         ("cap_drop: [ALL], cap_add: [CHOWN]", "CapAdd", ["CHOWN"]),
-        ("cap_drop: [ALL]", "CapDrop", [*rights.DROPPED, "ALL"]),
+        ("cap_drop: [ALL]", "CapDrop", [*DROPPED, "ALL"]),
         ('security_opt: ["no-new-privileges:true"]', "SecurityOpt", ["no-new-privileges"]),
     ],
 )
@@ -112,6 +114,26 @@ def test_options_that_reach_the_machine_need_their_allowance(
     assert made(option, allowances=frozenset({allowance}))[member] == wanted
     # Even without that check nothing of it reaches the engine.
     assert made(option).get(member) != wanted
+
+
+@pytest.mark.parametrize(
+    ("option", "dropped", "security"),
+    [
+        ("init: true", [], []),
+        ("cap_drop: [NET_RAW]", ["NET_RAW"], []),
+        ('security_opt: ["no-new-privileges:true"]', [], ["no-new-privileges"]),
+        ('security_opt: ["apparmor:unconfined"]', [], []),
+    ],
+)
+def test_with_default_rights_a_container_goes_without_only_what_it_names(
+    option: str, dropped: list[str], security: list[str]
+) -> None:
+    document = made(option, default_rights=True)
+    assert (document["CapDrop"], document["SecurityOpt"]) == (dropped, security)
+
+
+def test_a_kept_container_serves_no_attempt_with_other_rights() -> None:
+    assert fingerprint(request(default_rights=True)) != fingerprint(request())
 
 
 def test_one_device_can_be_allowed_alone() -> None:

@@ -63,7 +63,7 @@ def in_container(request: ExecutionRequest, *, kvm_group: int | None = None) -> 
     if kvm_group is not None:
         options |= {"devices": [KVM], "group_add": [str(kvm_group)]}
         allowances = frozenset({for_device(KVM)})  # the emulator uses it, and not the workload
-    return replace(request, executor="vm", params=options, allowances=allowances)
+    return replace(request, executor="vm", params=options, allowances=allowances, default_rights=False)
 
 
 def disks_of(request: ExecutionRequest) -> Iterator[tuple[str, str, str]]:

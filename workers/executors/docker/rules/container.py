@@ -347,7 +347,7 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
     if params.get("pids_limit", 0) > 0:
         config["PidsLimit"] = min(params["pids_limit"], surroundings.pids_max)
     config |= {option: params[key] for key, option in OPTIONS.items() if params.get(key)}
-    allowed = rights(params, request.allowances)
+    allowed = rights(params, request.allowances, default=request.default_rights)
     # A GPU brings devices and groups of its own.
     for option, value in surroundings.host_config.items():
         theirs = allowed.get(option, config.get(option))

@@ -1,9 +1,6 @@
-"""The rights of a container on its machine: what every container goes without, and what the node's owner has allowed.
+"""The rights of a container on its machine: the set that it begins with, and what the node's owner has allowed.
 
-A container gets Docker's default kernel capabilities without those in DROPPED. Podman and CRI-O drop the same ones by
-default: NET_RAW can forge packets on the shared bridge (ping works without it, through ping sockets), MKNOD and
-SYS_CHROOT have a long history in escapes, and AUDIT_WRITE writes into the host's audit log. Ordinary images need CHOWN,
-SETUID, SETGID, DAC_OVERRIDE, KILL and NET_BIND_SERVICE to start as root and then give up rights, so these stay.
+`deployments.rights.rules` describes the default set and the tight one.
 """
 
 from __future__ import annotations
@@ -11,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from deployments.rules.confinement import USUAL_CAPABILITIES
+from deployments.rights.rules import DROPPED
+from deployments.rules.confinement import SAFE_SECURITY, USUAL_CAPABILITIES
 from node.allowance.rules import DEVICES, covers, for_device
 from workers.executors.base import Cause, ExecutorError
 
-DROPPED: Final = ("AUDIT_WRITE", "MKNOD", "NET_RAW", "SYS_CHROOT")
 ALL: Final = "ALL"
 NO_NEW: Final = "no-new-privileges"
 NAMESPACES: Final = {
@@ -27,14 +24,19 @@ NAMESPACES: Final = {
 }
 
 
-def rights(params: Mapping[str, Any], allowances: Collection[str]) -> dict[str, Any]:
+def rights(
+    params: Mapping[str, Any], allowances: Collection[str], *, default: bool = False
+) -> dict[str, Any]:
     """Return the members of HostConfig about rights. Nothing here goes beyond `allowances`.
 
-    `rules.container.refuse_unconfined` has already refused a workload that asks for more.
+    The container begins with the tight set, or with Docker's `default` one. `rules.container.refuse_unconfined` has
+    already refused a workload that asks for more.
     """
-    found = _capabilities(params, allowances) | {"SecurityOpt": _security(params, allowances)}
+    found = _capabilities(params, allowances, default) | {
+        "SecurityOpt": _security(params, allowances, default)
+    }
     if params.get("privileged") and "privileged" in allowances:
-        found |= {"Privileged": True, "SecurityOpt": [], "CapDrop": []}
+        found |= {"Privileged": True} | ({} if default else {"SecurityOpt": [], "CapDrop": []})
     found |= _devices([text for text in texts(params, "devices") if covers(allowances, for_device(text))])
     if DEVICES in allowances and (rules := texts(params, "device_cgroup_rules")):
         found["DeviceCgroupRules"] = rules
@@ -49,19 +51,21 @@ def rights(params: Mapping[str, Any], allowances: Collection[str]) -> dict[str, 
     return found
 
 
-def _capabilities(params: Mapping[str, Any], allowances: Collection[str]) -> dict[str, Any]:
+def _capabilities(params: Mapping[str, Any], allowances: Collection[str], default: bool) -> dict[str, Any]:
     added = [name.upper().removeprefix("CAP_") for name in texts(params, "cap_add")]
     if "kernel_capabilities" not in allowances:
         added = [name for name in added if name in USUAL_CAPABILITIES]
     dropped = [name.upper().removeprefix("CAP_") for name in texts(params, "cap_drop")]
     # A container that may have all of them gets those in DROPPED, too.
-    dropped = list(dict.fromkeys([*(() if ALL in added else DROPPED), *dropped]))
+    dropped = list(dict.fromkeys([*(() if default or ALL in added else DROPPED), *dropped]))
     return {"CapDrop": dropped} | ({"CapAdd": added} if added else {})
 
 
-def _security(params: Mapping[str, Any], allowances: Collection[str]) -> list[str]:
-    asked = texts(params, "security_opt") if "security_options" in allowances else []
-    return asked if any(text.startswith(NO_NEW) for text in asked) else [NO_NEW, *asked]
+def _security(params: Mapping[str, Any], allowances: Collection[str], default: bool) -> list[str]:
+    asked = texts(params, "security_opt")
+    if "security_options" not in allowances:
+        asked = [NO_NEW] if SAFE_SECURITY.intersection(asked) else []
+    return asked if default or any(text.startswith(NO_NEW) for text in asked) else [NO_NEW, *asked]
 
 
 def _devices(asked: list[str]) -> dict[str, Any]:

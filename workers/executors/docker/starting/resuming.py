@@ -18,6 +18,7 @@ from typing import Any
 from docker.errors import APIError
 
 from deployments.logs.query import LogQuery
+from node.allowance.rules import DEFAULT_RIGHTS
 from workers.executors.base import EXECUTOR, LABEL, NOTES, ExecutionRequest
 from workers.executors.docker import logs
 from workers.executors.docker.engine import Engine
@@ -45,6 +46,8 @@ def fingerprint(request: ExecutionRequest, *surroundings: object) -> str:
     """Return a digest of what a container cannot change once it exists."""
     mounts = sorted((str(mount.source), mount.destination, mount.read_only) for mount in request.mounts)
     given = (request.params, request.ports, request.hosts, request.scripts, request.covers.pairs)
+    if request.default_rights:  # the digests of containers with tight rights stay those of earlier releases
+        surroundings += (DEFAULT_RIGHTS,)
     text = json.dumps([given, request.dns_name, mounts, surroundings], sort_keys=True, default=repr)
     return hashlib.sha256(text.encode()).hexdigest()
 

@@ -1,0 +1,1 @@
+"""The rights of containers: Docker's default set, or the tight one."""
