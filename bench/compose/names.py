@@ -41,9 +41,9 @@ def published(file: Path) -> dict[str, tuple[str, int, str]]:
     notes, beside = Notes(), contents(file.parent)
     dotenv = beside(DOTENV)
     environ = variables_of([] if dotenv is None else [(DOTENV, dotenv)], os.environ, notes)
-    root = Project(notes, beside).model([("", file.read_bytes())], environ)
-    assert root is not None, notes.errors
-    services = Part(notes, "", root).part("services")
+    model = Project(notes, beside).model([("", file.read_bytes())], environ)
+    assert model is not None, notes.errors
+    services = Part(notes, "", model.tree).part("services")
     found = {}
     for name in services.node.items if services else ():
         service = services and services.part(name)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-import unicodedata
 from collections.abc import Mapping as Variables
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -16,7 +14,7 @@ from capabilities.rules.product import DMS
 from deployments.ensemble.model import EXTERNAL_VOLUMES
 from deployments.ensemble.parse import parse
 from deployments.ensemble.problems import MAX_PROBLEMS, Mark, Problem, Report, TooMuch, join
-from deployments.ensemble.text.load import load
+from deployments.ensemble.text.load import load_all
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind
 from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
@@ -32,7 +30,7 @@ from deployments.translate.notes import (
     no_files,
     no_folders,
 )
-from deployments.translate.project.read import Contents, Project
+from deployments.translate.project.read import Contents, Model, Project
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 from deployments.translate.service import Service, read_service
 from deployments.translate.storage.files import Beside, Carried
@@ -41,24 +39,22 @@ from deployments.translate.storage.mounts import Sources, own_prefix, with_volum
 ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
 # These say how others find a network, or what the ensemble's has anyway.
 NETWORK_SILENT = frozenset({"attachable", "enable_ipv4", "labels", "name"})
-PROJECT_NAME = "COMPOSE_PROJECT_NAME"
 HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
 OF_SERVICE = "service:"
-_PROJECT = re.compile(r"[^a-z0-9_-]+")
 
 
 def services_of(source: str | bytes) -> list[str] | None:
     """Return the names of a compose file's services; None for other text. An ensemble has allocations."""
-    root = load(source, Report(), literal=True)
-    if not isinstance(root, Mapping) or {"allocations", "nodes"} & root.items.keys():
+    roots = [root for root in load_all(source, Report()) if isinstance(root, Mapping)]
+    keys = {key for root in roots for key in root.items}
+    if {"allocations", "nodes"} & keys:
         return None
-    services = root.items.get("services")
-    if isinstance(services, Mapping):
-        return sorted(services.items)
+    if sections := [one for root in roots if isinstance(one := root.items.get("services"), Mapping)]:
+        return sorted({name for section in sections for name in section.items})
     # A misspelt `services`, only `include`, or the services at the root, as in the first version of the format.
-    meant = get_close_matches("services", root.items, n=1, cutoff=0.75) or "include" in root.items
-    return [] if meant or _first_version(root) else None
+    meant = get_close_matches("services", keys, n=1, cutoff=0.75) or "include" in keys
+    return [] if meant or any(map(_first_version, roots)) else None
 
 
 def _first_version(root: Mapping) -> bool:
@@ -96,11 +92,11 @@ def translate(
         dotenv = [] if found is None else [(DOTENV, found)]
     try:
         variables = variables_of(dotenv, environ or {}, notes)
-        tree = Project(notes, contents, numbers).model([("", source), *more], variables)
-        if tree is None or notes.errors:
+        model = Project(notes, contents, numbers).model([("", source), *more], variables, project)
+        if model is None or notes.errors:
             return _refused(notes, notes.errors)
         carried = Carried(notes, files, folders, beside)
-        return _translated(Part(notes, "", tree), project, variables, carried, contents, profiles, numbers)
+        return _translated(model, notes, carried, contents, profiles, numbers)
     except TooMuch as fault:
         return _refused(Notes(), [*notes.errors[:MAX_PROBLEMS], fault.problem])
 
@@ -119,34 +115,26 @@ def outline(
     """Return the outline of compose files, or None if they cannot be read. Faults within a service do not matter."""
     notes = Notes()
     try:
-        tree = Project(notes, contents).model(files, variables)
+        model = Project(notes, contents).model(files, variables, project)
     except TooMuch:
         return None
-    if tree is None:
+    if model is None:
         return None
-    services = tree.items.get("services")
+    services = model.tree.items.get("services")
     names = tuple(services.items) if isinstance(services, Mapping) else ()
-    return Outline(_names(Part(notes, "", tree), project, variables)[1], names)
-
-
-def _names(top: Part, project: str, variables: Variables[str, str]) -> tuple[str, str]:
-    """Return the name of a project as it is written, and as compose shortens it."""
-    called = unicodedata.normalize("NFC", variables.get(PROJECT_NAME) or top.text("name") or project)
-    return called, _PROJECT.sub("", called.lower()).strip("_-")
+    return Outline(model.name.plain, names)
 
 
 def _translated(
-    top: Part,
-    project: str,
-    variables: Variables[str, str],
+    model: Model,
+    notes: Notes,
     carried: Carried,
     contents: Contents,
     profiles: frozenset[str],
     numbers: Numbers,
 ) -> Translation:
-    notes = top.notes
-    called, plain = _names(top, project, variables)
-    sources = Sources(notes, plain, own_prefix(called, plain))
+    top, variables, plain = Part(notes, "", model.tree), model.variables, model.name.plain
+    sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
     _networks(top)

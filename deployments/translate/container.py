@@ -134,10 +134,5 @@ def _number(node: object) -> int | None:
 
 
 def _hosts(service: Part) -> list[str]:
-    node = service.take("extra_hosts")
-    if isinstance(node, Mapping):
-        pairs = ((name, item.text) for name, item in service.pairs("extra_hosts").items())
-        # A list that was merged with another has whole entries as names.
-        return [f"{name}:{text}" if text else name.replace("=", ":", 1) for name, text in pairs]
     rows = service.texts("extra_hosts")
     return [text.replace("=", ":", 1) for text in rows]

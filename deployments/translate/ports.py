@@ -35,7 +35,11 @@ class Port:
 def read_ports(service: Part, copies: int = 1) -> list[Port]:
     """Return the ports of a service, and note those that cannot be carried over."""
     entries = [_ports(service.notes, path, item, max(1, copies)) for path, item in service.rows("ports")]
-    return [port for ports in entries for port in ports]
+    # Merged files may name one port twice, in different forms or as a part of a range.
+    found = {
+        (one.address, one.published, one.target, one.protocol): one for ports in entries for one in ports
+    }
+    return list(found.values())
 
 
 def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:

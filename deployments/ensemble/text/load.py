@@ -70,9 +70,10 @@ class _Frame:
 
 
 class _Loader:
-    """Builds the tree of one document from the parser's events."""
+    """Builds the tree of each document from the parser's events. The limits count for all of them together."""
 
-    def __init__(self, text: str, report: Report, numbers: Numbers, literal: bool) -> None:
+    def __init__(self, text: str, report: Report, numbers: Numbers, literal: bool, several: bool) -> None:
+        self.several = several
         self.text = text
         self.literal = literal
         self.report = report
@@ -81,10 +82,10 @@ class _Loader:
         self.aliases = 0
         self.anchors: dict[str, Tree | None] = {}
         self.stack: list[_Frame] = []
-        self.root: Tree | None = None
+        self.roots: list[Tree] = []
 
-    def run(self) -> Tree | None:
-        """Return the document's root, or None if it is empty. Raise _Stop or yaml.YAMLError."""
+    def run(self) -> list[Tree]:
+        """Return the roots of the documents. Raise _Stop or yaml.YAMLError."""
         parser = yaml.CSafeLoader(self.text)
         # Looked up once, because an ensemble may have half a million values.
         next_event, scalar_event, scalar = parser.get_event, yaml.ScalarEvent, self._scalar
@@ -102,11 +103,11 @@ class _Loader:
                     self._alias(event)
                 elif cls is yaml.DocumentStartEvent:
                     documents += 1
-                    if documents > 1:
+                    if documents > 1 and not self.several:
                         self._stop(_mark(event), "a second document begins", "one file holds one ensemble")
         finally:
             parser.dispose()
-        return self.root
+        return self.roots
 
     def _stop(self, mark: Mark, message: str, hint: str) -> NoReturn:
         self.report.error(self._path(), mark, message, hint)
@@ -294,7 +295,7 @@ class _Loader:
         if anchor is not None:
             self.anchors[anchor] = node
         if not self.stack:
-            self.root = node
+            self.roots.append(node)
             return
         frame = self.stack[-1]
         if isinstance(frame.node, Sequence):
@@ -339,22 +340,34 @@ def load(
 
     With `literal`, placeholders in values are ordinary text, because other formats have their own.
     """
+    return next(iter(_roots(source, report, numbers, literal=literal, several=False)), None)
+
+
+def load_all(source: str | bytes, report: Report, *, numbers: Numbers = NUMBERS) -> list[Tree]:
+    """Return the trees of the documents of a compose file that are not empty. Placeholders are ordinary text."""
+    roots = _roots(source, report, numbers, literal=True, several=True)
+    return [root for root in roots if not isinstance(root, Scalar) or root.text]
+
+
+def _roots(
+    source: str | bytes, report: Report, numbers: Numbers, *, literal: bool, several: bool
+) -> list[Tree]:
     text = decode(source, report, max_bytes=numbers.ensemble_max_bytes)
     if text is None:
-        return None
+        return []
     text = as_yaml(text)
-    loader = _Loader(text, report, numbers, literal)
+    loader = _Loader(text, report, numbers, literal, several)
     try:
         return loader.run()
     except _Stop:
-        return None
+        return []
     except yaml.YAMLError as fault:
         marks = marks_of(text)
         for mark, message, hint in marks:
             report.error("", mark, message, hint)
         if not marks:
             _syntax(fault, text, report)
-        return None
+        return []
 
 
 def as_yaml(text: str) -> str:

@@ -6,6 +6,7 @@ import posixpath
 
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.formats.repository import is_address
+from deployments.translate.project.merge import as_pairs
 
 
 def beside(folder: str, path: str) -> str:
@@ -17,21 +18,52 @@ def beside(folder: str, path: str) -> str:
     return found if found.startswith(("..", "/")) else f"./{found}"
 
 
-def relocate(root: Mapping, folder: str) -> None:
-    """Change the relative paths in a compose file that lies in `folder`."""
+def relocated(root: Mapping, folder: str) -> Mapping:
+    """Change the relative paths in a compose file that lies in `folder`, and return it."""
     if not folder:
-        return
+        return root
     for service in _maps(root.items.get("services")):
         for key in ("env_file", "label_file"):
             _change(service, key, folder, "path")
         _change(service, "extends", folder, "file", texts=False)
         _change(service, "build", folder, "context")
+        if isinstance(build := service.items.get("build"), Mapping):
+            _contexts(build, folder)
         rows = service.items.get("volumes")
         if isinstance(rows, Sequence):
             rows.items[:] = [_volume(row, folder) for row in rows.items]
     for section in ("configs", "secrets"):
         for one in _maps(root.items.get(section)):
             _change(one, "file", folder, "")
+    for volume in _maps(root.items.get("volumes")):
+        options = volume.items.get("driver_opts")
+        if (
+            isinstance(options, Mapping)
+            and isinstance(how := options.items.get("o"), Scalar)
+            and how.text == "bind"
+        ):
+            _change(options, "device", folder, "")
+    return root
+
+
+def built_in(root: Mapping, folder: str) -> Mapping:
+    """Give each build of an included project that names no folder the project's own, and return the project."""
+    for service in _maps(root.items.get("services")) if folder else ():
+        build = service.items.get("build")
+        if isinstance(build, Mapping) and "context" not in build.items:
+            context = Scalar(beside(folder, "."), beside(folder, "."), build.mark)
+            service.items["build"] = Mapping(build.items | {"context": context}, build.mark, build.marks)
+    return root
+
+
+def _contexts(build: Mapping, folder: str) -> None:
+    """Change the further contexts of a build that are folders, and no images, services or addresses."""
+    node = build.items.get("additional_contexts")
+    if node is not None and isinstance(contexts := as_pairs(node), Mapping):
+        for name, item in contexts.items.items():
+            if isinstance(item, Scalar) and ":" not in item.text:
+                _change(contexts, name, folder, "")
+        build.items["additional_contexts"] = contexts
 
 
 def _maps(node: Tree | None) -> list[Mapping]:

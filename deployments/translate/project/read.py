@@ -10,19 +10,39 @@ from dataclasses import dataclass, field
 from capabilities.rules.numbers import NUMBERS, Numbers
 from deployments.ensemble import limits
 from deployments.ensemble.problems import Mark, Problem, Report, join
-from deployments.ensemble.text.load import load
+from deployments.ensemble.text.load import load_all
 from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT, Mapping, Scalar, Tree, kind
 from deployments.ensemble.text.tree import Sequence as Rows
 from deployments.translate.notes import Notes, Part
+from deployments.translate.project.forms import as_written, in_one_form
 from deployments.translate.project.interpolation import interpolated
-from deployments.translate.project.merge import merged, settled
-from deployments.translate.project.places import beside, relocate
+from deployments.translate.project.merge import cleared, merged, settled
+from deployments.translate.project.name import Name, name_of
+from deployments.translate.project.places import beside, built_in, relocated
+from deployments.translate.project.shape import SECTIONS, SERVICE
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 
 # Returns the content of a file beside the first compose file, or None if there is none. Of a file that is too large it
 # returns enough for the reader to refuse it.
 Contents = Callable[[str], bytes | None]
-SECTIONS = ("services", "volumes", "networks", "configs", "secrets")
+_WITH_SERVICES = "write `services:` with a service under it"
+
+
+@dataclass(frozen=True, slots=True)
+class Model:
+    """A project as one tree, with its name and the variables that its services see."""
+
+    tree: Mapping
+    name: Name
+    variables: Variables[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Services:
+    """The services that `extends` finds in a file. `tagged` is the file with its `!reset` and `!override`."""
+
+    section: Mapping
+    tagged: Mapping
 
 
 @dataclass(slots=True)
@@ -32,59 +52,69 @@ class Project:
     notes: Notes
     contents: Contents
     numbers: Numbers = NUMBERS
-    # Files that services extend, by name: several services may extend the same one.
-    bases: dict[str, Mapping | None] = field(default_factory=dict)
+    # Several services may extend the same file. An included file reads it with its own variables, which are kept so
+    # that their id stays theirs.
+    bases: dict[tuple[str, int], tuple[Variables[str, str], _Services | None]] = field(default_factory=dict)
 
-    def model(
-        self, files: Sequence[Named], variables: Variables[str, str], folder: str = "", depth: int = 0
-    ) -> Mapping | None:
-        """Return the files merged in this order, with what they include. `folder` is where relative paths begin."""
-        found: Mapping | None = None
-        for file in files:
-            one = self._file(file, variables, folder)
-            if one is None:
-                return None
-            found = one if found is None else merged(found, one, self.notes)
-        if found is None:
+    def model(self, files: Sequence[Named], variables: Variables[str, str], called: str = "") -> Model | None:
+        """Return the files merged in this order, with what they include. `called` names a project without a name."""
+        documents = self._documents(files)
+        if documents is None:
             return None
-        found = self._included(found, variables, folder, depth)
-        whole = settled(found)
-        assert isinstance(whole, Mapping)
-        return whole
+        name = name_of(documents, variables, called)
+        variables = name.added_to(variables)
+        return Model(in_one_form(self._merged(documents, variables, "", 0)), name, variables)
 
-    def _file(self, file: Named, variables: Variables[str, str], folder: str) -> Mapping | None:
-        root = self._tree(file, variables, folder)
-        services = root.items.get("services") if root else None
-        if root is not None and isinstance(services, Mapping):
-            for name, service in list(services.items.items()):
-                if isinstance(service, Mapping):
-                    path = join("services", name)
-                    services.items[name] = self._extended(service, path, services, variables, 0)
-        return root
-
-    def _tree(self, file: Named, variables: Variables[str, str], folder: str) -> Mapping | None:
-        """Return the content of one file with its variables replaced."""
-        name, content = file
-        self.notes.count(limits.PROJECT_FILES, 1, "", Mark(0, 0, name))
-        report = Report()
-        root = load(content, report, numbers=self.numbers, literal=True)
-        values = root.units if root else len(content) // CHARACTERS_PER_UNIT
-        self.notes.count(limits.PROJECT_VALUES, values, "", Mark(1, 1, name))
-        if root is not None and name:
-            root = placed(root, name)
-        for warning in report.warnings:
-            self.notes.lost(
-                warning.path, Mark(warning.line, warning.column, name), warning.message, warning.hint
-            )
-        if report.errors or not isinstance(root, Mapping):
-            for error in report.errors or [_no_map(root)]:
+    def _documents(self, files: Sequence[Named]) -> list[Mapping] | None:
+        """Return the YAML documents of the files, or note why they cannot be read. Some files may be empty."""
+        found: list[Mapping] = []
+        for name, content in files:
+            report = Report()
+            roots = load_all(content, report, numbers=self.numbers)
+            self.notes.count(limits.PROJECT_FILES, max(1, len(roots)), "", Mark(0, 0, name))
+            values = sum(root.units for root in roots) or len(content) // CHARACTERS_PER_UNIT
+            self.notes.count(limits.PROJECT_VALUES, values, "", Mark(1, 1, name))
+            for warning in report.warnings:
+                mark = Mark(warning.line, warning.column, name)
+                self.notes.lost(warning.path, mark, warning.message, warning.hint)
+            errors = report.errors or [_no_map(root) for root in roots if not isinstance(root, Mapping)]
+            for error in errors:
                 self.notes.refuse(error.path, Mark(error.line, error.column, name), error.message, error.hint)
+            if errors:
+                return None
+            roots = [placed(root, name) for root in roots] if name else roots
+            found += [root for root in roots if isinstance(root, Mapping)]
+        if not found and not files[0][0]:
+            self.notes.refuse("", Mark(1, 1), "the file is empty", _WITH_SERVICES)
             return None
+        return found
+
+    def _merged(
+        self, documents: list[Mapping], variables: Variables[str, str], folder: str, depth: int
+    ) -> Mapping:
+        """Return the documents as one. `folder` is where relative paths begin.
+
+        A document is completed by what it includes and extends before it is merged over the earlier ones. Its tags
+        count in each of these steps.
+        """
+        found = Mapping({}, Mark(1, 1))
+        for document in documents:
+            tagged = self._filled(document, variables)
+            own = self._included(relocated(settled(tagged), folder), tagged, variables, folder, depth)
+            if isinstance(section := own.items.get("services"), Mapping):
+                services = _Services(section, tagged)
+                whole = {name: self._extended(name, services, variables, 0) for name in section.items}
+                own.items["services"] = Mapping(whole, section.mark, section.marks)
+            found = merged(cleared(found, tagged, self.notes), own, self.notes)
+        return found
+
+    def _filled(self, root: Mapping, variables: Variables[str, str]) -> Mapping:
+        """Return a document with its variables replaced."""
         # Fragments under x-.. count only where an alias inserts them.
         plain = {key: item for key, item in root.items.items() if not key.startswith("x-")}
-        tree = interpolated(Mapping(plain, root.mark, root.marks), "", variables, self.notes)
+        written = as_written(Mapping(plain, root.mark, root.marks), self.notes)
+        tree = interpolated(written, "", variables, self.notes)
         assert isinstance(tree, Mapping)
-        relocate(tree, folder)
         return tree
 
     def _other(self, name: str, path: str, mark: Mark) -> Named | None:
@@ -98,12 +128,10 @@ class Project:
         self.notes.count(limits.PROJECT_VALUES, len(content) // CHARACTERS_PER_UNIT, path, mark)
         return name, content
 
-    def _extended(
-        self, service: Mapping, path: str, services: Mapping, variables: Variables[str, str], depth: int
-    ) -> Mapping:
-        """Return the service merged over the one that it extends."""
-        node = service.items.get("extends")
-        if node is None:
+    def _extended(self, name: str, services: _Services, variables: Variables[str, str], depth: int) -> Tree:
+        """Return a service merged over the one that it extends."""
+        service, path = services.section.items[name], join("services", name)
+        if not isinstance(service, Mapping) or (node := service.items.get("extends")) is None:
             return service
         at, mark = join(path, "extends"), service.mark_of("extends")
         kept = {key: item for key, item in service.items.items() if key != "extends"}
@@ -113,33 +141,53 @@ class Project:
                 at, mark, f"a circle, or {limits.PROJECT_DEPTH.exceeded}", "let one of them extend nothing"
             )
             return rest
-        name, file = node.text if isinstance(node, Scalar) else "", ""
+        other, file = node.text if isinstance(node, Scalar) else "", ""
         if isinstance(node, Mapping):
             part = Part(self.notes, at, node)
-            name, file = part.text("service"), part.text("file")
-        if file:
-            if file not in self.bases:
-                other = self._other(file, at, mark)
-                self.bases[file] = self._tree(other, variables, posixpath.dirname(file)) if other else None
-            root = self.bases[file]
-            section = root.items.get("services") if root else None
-            if not isinstance(section, Mapping):
-                if root:
-                    self.notes.refuse(at, mark, f"{file[:80]} has no services", "name a compose file")
-                return rest
-            services = section
-        base = services.items.get(name)
-        if not isinstance(base, Mapping):
-            self.notes.refuse(at, mark, f"no service {name[:60]!r} to extend", "name one that is there")
+            other, file = part.text("service"), part.text("file")
+            part.rest(known=frozenset({"service", "file"}))
+        there = self._base(file, variables, at, mark) if file else services
+        if there is None:
             return rest
-        base = self._extended(base, join("services", name), services, variables, depth + 1)
+        if other not in there.section.items:
+            self.notes.refuse(at, mark, f"no service {other[:60]!r} to extend", "name one that is there")
+            return rest
+        base = self._extended(other, there, variables, depth + 1)
+        if not isinstance(base, Mapping):
+            return rest
         self.notes.repeat(base, at, mark)
-        return merged(base, rest, self.notes, path)
+        section = services.tagged.items.get("services")
+        tagged = section.items.get(name) if isinstance(section, Mapping) else None
+        return merged(cleared(base, tagged, self.notes, path, SERVICE), rest, self.notes, path, SERVICE)
 
-    def _included(self, root: Mapping, variables: Variables[str, str], folder: str, depth: int) -> Mapping:
-        """Return the tree together with all files that it includes. Its own members come first."""
-        if "include" not in root.items:
-            return root
+    def _base(self, file: str, variables: Variables[str, str], path: str, mark: Mark) -> _Services | None:
+        """Return the services of a file that `extends` names, or note at `mark` why there are none."""
+        key = (file, id(variables))
+        if key not in self.bases:
+            self.bases[key] = variables, self._read_base(file, variables, path, mark)
+        return self.bases[key][1]
+
+    def _read_base(
+        self, file: str, variables: Variables[str, str], path: str, mark: Mark
+    ) -> _Services | None:
+        other = self._other(file, path, mark)
+        documents = self._documents([other]) if other else None
+        if documents is None:
+            return None
+        found = tagged = Mapping({}, mark)
+        for document in documents:
+            tagged = self._filled(document, variables)
+            own = relocated(settled(tagged), posixpath.dirname(file))
+            found = merged(cleared(found, tagged, self.notes), own, self.notes)
+        if isinstance(section := found.items.get("services"), Mapping):
+            return _Services(section, tagged)
+        self.notes.refuse(path, mark, f"{file[:80]} has no services", "name a compose file")
+        return None
+
+    def _included(
+        self, root: Mapping, tagged: Mapping, variables: Variables[str, str], folder: str, depth: int
+    ) -> Mapping:
+        """Return a document merged over all files that it includes."""
         items = {key: item for key, item in root.items.items() if key != "include"}
         found = Mapping(items, root.mark, root.marks)
         for path, row in Part(self.notes, "", root).rows("include"):
@@ -148,14 +196,10 @@ class Project:
                     path, row.mark, f"a circle, or {limits.PROJECT_DEPTH.exceeded}", "let one include nothing"
                 )
                 return found
-            other = self._include(path, row, variables, folder, depth)
-            for section in SECTIONS if other else ():
-                assert other is not None
-                theirs, ours = other.items.get(section), found.items.get(section)
-                if isinstance(theirs, Mapping):
-                    both = merged(theirs, ours, self.notes, section) if isinstance(ours, Mapping) else theirs
-                    found.items[section] = both
-                    found.marks.setdefault(section, other.mark_of(section))
+            if (other := self._include(path, row, variables, folder, depth)) is not None:
+                theirs = {key: item for key, item in other.items.items() if key in SECTIONS}
+                base = cleared(Mapping(theirs, other.mark, other.marks), tagged, self.notes)
+                found = merged(base, found, self.notes)
         return found
 
     def _include(
@@ -185,7 +229,10 @@ class Project:
         if len(read) < len(files) or None in given:
             return None
         known = variables_of([file for file in given if file], variables, self.notes)
-        return self.model(read, known, inside, depth + 1)
+        documents = self._documents(read)
+        return (
+            None if documents is None else built_in(self._merged(documents, known, inside, depth + 1), inside)
+        )
 
 
 def placed(node: Tree, file: str) -> Tree:
@@ -211,7 +258,7 @@ def placed(node: Tree, file: str) -> Tree:
     return one(node)
 
 
-def _no_map(root: Tree | None) -> Problem:
-    mark = root.mark if root is not None else Mark(1, 1)
-    said = "the file is empty" if root is None else f"a compose file is a map, not {kind(root)}"
-    return Problem("", mark.line, mark.column, said, "write `services:` with a service under it")
+def _no_map(root: Tree) -> Problem:
+    return Problem(
+        "", root.mark.line, root.mark.column, f"a compose file is a map, not {kind(root)}", _WITH_SERVICES
+    )

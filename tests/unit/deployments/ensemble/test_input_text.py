@@ -160,7 +160,7 @@ def test_a_folder_is_listed_whole_or_not_at_all(tmp_path: Path) -> None:
         "cap_drop: [[ALL]]",
         "depends_on: [{db: {condition: service_healthy}}]",
         "labels: {a: {b: c}}",
-        "extra_hosts: {db: [10.0.0.1, 10.0.0.2]}",
+        "extra_hosts: {db: {address: 10.0.0.1}}",
     ],
 )
 def test_an_item_in_the_wrong_form_is_listed(member: str) -> None:

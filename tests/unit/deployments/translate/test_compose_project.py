@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from deployments.translate import Translation, translate
+from deployments.translate import Translation, services_of, translate
 from deployments.translate.project.dotenv import Unreadable, read_dotenv, read_raw
 
 
@@ -269,3 +269,78 @@ def test_the_projects_name() -> None:
     assert prefix("") == "shop_x"
     assert prefix("name: named\n") == "named_x"
     assert prefix("name: named\n", files={".env": "COMPOSE_PROJECT_NAME=given\n"}) == "given_x"
+
+
+@pytest.mark.parametrize(
+    "name", ["test", "dns", "command", "build", "labels", "networks", "logging", "ulimits"]
+)
+def test_a_service_that_is_called_like_a_member_is_merged_like_any_other(name: str) -> None:
+    base = "services: {NAME: {image: a, command: [x], environment: {A: b}, volumes: ['NAME:/x']}}\nvolumes: {NAME: }"
+    over = "services: {NAME: {image: b, environment: {C: d}}}\nvolumes: {NAME: {name: kept}}"
+    done = read(base.replace("NAME", name), more=[("over.yml", over.replace("NAME", name))])
+    assert (params(done, name)["image"], params(done, name)["cmd"]) == ("b", ["x"])
+    assert variables(done, name) == {"A": "b", "C": "d"}
+    assert done.ensemble and done.ensemble.allocations[name].volumes[0].src == "kept"
+
+
+def test_the_documents_of_one_file_are_merged_as_files_are() -> None:
+    over = "services: {web: {command: other, ports: !reset []}, cache: {image: c}}\n"
+    apart, together = read(BASE, more=[("over.yml", over)]), read(f"---{BASE}---\n{over}---\n")
+    assert params(together)["cmd"] == ["other"]
+    assert together.ensemble == apart.ensemble
+    assert services_of(f"name: x\n---{BASE}---\n{over}") == ["cache", "db", "web"]
+
+
+def test_a_later_file_may_be_empty() -> None:
+    assert params(read(BASE, more=[("over.yml", "# nothing yet\n")])) == params(read(BASE))
+
+
+@pytest.mark.parametrize(
+    ("head", "environ", "name"),
+    [
+        ("", {}, "shop"),
+        ("name: My.App\n", {}, "myapp"),
+        ("name: ${COMPOSE_PROJECT_NAME:-usual}\n", {}, "usual"),
+        ("name: first\n---\nname: second\n", {}, "second"),
+        ("name: named\n", {"COMPOSE_PROJECT_NAME": "given"}, "given"),
+    ],
+)
+def test_the_projects_name_is_a_variable(head: str, environ: dict[str, str], name: str) -> None:
+    text = "services: {web: {image: a, env_file: e, environment: [A=$COMPOSE_PROJECT_NAME, COMPOSE_PROJECT_NAME]}}"
+    done = read(head + text, {"e": "B=${COMPOSE_PROJECT_NAME}"}, environ=environ)
+    assert variables(done) == {"A": name, "B": name, "COMPOSE_PROJECT_NAME": name}
+    assert not done.not_carried
+
+
+def test_a_reset_counts_for_earlier_files_and_for_the_extended_service() -> None:
+    over = "services: {db: {image: b, user: x}, web: {extends: db, user: !reset null, dns: !reset []}}"
+    assert {"user", "dns"}.isdisjoint(params(read(BASE, more=[("over.yml", over)])))
+
+
+def test_a_service_extends_an_included_one() -> None:
+    done = read(
+        "include: [b.yml]\nservices: {web: {extends: b}}", {"b.yml": "services: {b: {image: b, user: x}}"}
+    )
+    assert params(done)["user"] == "x"
+
+
+@pytest.mark.parametrize(
+    ("written", "ours", "theirs"),
+    [
+        ("True", "true", None),
+        ("8080", "8080", None),
+        ("0", "0", None),
+        ("1.5", "1.5", None),
+        ("'022'", "022", None),
+        ("022", "022", "18"),
+        ("089", "089", "89"),
+        ("1.10", "1.10", "1.1"),
+        ("1234567.5", "1234567.5", "1.2345675e+06"),
+    ],
+)
+def test_a_number_that_compose_prints_differently_is_listed(
+    written: str, ours: str, theirs: str | None
+) -> None:
+    done = read(f"services: {{web: {{image: a, environment: {{A: {written}}}}}}}")
+    assert variables(done) == {"A": ours}
+    assert [note.message.split()[-3] for note in done.not_carried] == ([theirs] if theirs else [])

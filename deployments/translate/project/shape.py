@@ -1,0 +1,30 @@
+"""The general form of a path in a compose file, such as `services.*.healthcheck.test`.
+
+Rules go by this form. A key's name alone says nothing: a service may be called `test`, and a volume `labels`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+SECTIONS: Final = ("services", "volumes", "networks", "configs", "secrets", "models")
+SERVICE: Final = "services.*"
+
+
+def of_service(names: str) -> frozenset[str]:
+    """Return the general paths of these members of a service."""
+    return frozenset(f"{SERVICE}.{name}" for name in names.split())
+
+
+# The author chooses the keys of these maps.
+_NAMED: Final = frozenset(SECTIONS) | of_service("networks depends_on models ulimits build.ulimits")
+# A list of KEY=VALUE means the same as a map here.
+PAIRS: Final = frozenset({"networks.*.labels", "volumes.*.labels"}) | of_service(
+    "annotations environment labels sysctls deploy.labels build.args build.labels build.additional_contexts build.ssh"
+)
+
+
+def below(general: str, key: str) -> str:
+    """Return the general path of a member of the map at `general`. The root has the empty path."""
+    name = "*" if general in _NAMED else key
+    return f"{general}.{name}" if general else name
