@@ -149,6 +149,31 @@ def test_ctrl_c_shuts_it_down(onboarded: Site) -> None:
     wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
 
 
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP], ids=["term", "hup"])
+def test_a_signal_that_comes_twice_shuts_it_down_and_removes_it(onboarded: Site, number: int) -> None:
+    name, job = f"signal-{number}", "trap exit TERM; echo begun; sleep 600 & wait"
+    ours, theirs = os.openpty()
+    process = subprocess.Popen(
+        [str(ROOT / "dms"), "run", "--rm", "--name", name, IMAGE, "--", "sh", "-c", job],
+        env=os.environ | {"DMS_HOME": str(onboarded.home)},
+        stdin=subprocess.DEVNULL,
+        stdout=theirs,
+        stderr=theirs,
+        preexec_fn=lambda: signal.signal(signal.SIGHUP, signal.SIG_DFL),
+    )
+    os.close(theirs)
+    with os.fdopen(ours, "rb", buffering=0) as terminal:
+        assert any(b"begun" in line for line in terminal)
+        (item,) = onboarded.json("get", "deployments", "--search", name)["items"]
+        if number == signal.SIGHUP:
+            terminal.close()
+        process.send_signal(number)
+        process.send_signal(number)
+        assert process.wait(timeout=90) == 128 + number
+    assert onboarded.json("get", "deployments", "--search", name)["items"] == []
+    wait_for(lambda: not containers(item["id"]), timeout_s=60, what="its container is gone")
+
+
 def test_detached_it_goes_on(onboarded: Site) -> None:
     key = onboarded.cli("run", "-d", IMAGE, "--", "sh", "-c", "echo later").stdout.strip()
     reached(onboarded, key, "Completed")

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import base64
+import os
+import signal
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from capabilities.rules.product import DMS
@@ -21,7 +25,10 @@ EXIT_INTERRUPTED = 130
 
 
 class Watch:
-    """Follows one run to its end. Ctrl-C shuts the run down; a second Ctrl-C stops following it."""
+    """Follows one run to its end. Ctrl-C shuts the run down; a second Ctrl-C stops following it.
+
+    SIGTERM and SIGHUP shut it down, too. They often come twice, from `timeout` or a shell, so only the first counts.
+    """
 
     def __init__(
         self,
@@ -40,16 +47,50 @@ class Watch:
         self.timeout_s = timeout_s
         self.followers: list[Follower] = []
         self.interrupts = 0
+        self.signal = 0
         self.timed_out = False
         self.said: set[str] = set()
 
     def to_the_end(self, remove: bool) -> int:
         """Follow the deployment until it has ended, and return the exit code."""
+        with self._noting_signals():
+            document = self._followed()
+        return EXIT_INTERRUPTED if document is None else self._ended(document, remove)
+
+    @contextmanager
+    def _noting_signals(self) -> Iterator[None]:
+        # `nohup` has set SIGHUP aside, and only the main thread may set a handler.
+        numbers = [one for one in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(one) is signal.SIG_DFL]
+        if threading.current_thread() is not threading.main_thread():
+            numbers = []
+        for number in numbers:
+            signal.signal(number, self._signalled)
+        try:
+            yield
+        finally:
+            for number in numbers:
+                signal.signal(number, signal.SIG_DFL)
+
+    def _signalled(self, number: int, frame: object) -> None:
+        self.signal = self.signal or number
+        for stream in (1, 2):
+            try:
+                os.write(stream, b"")
+            except OSError:  # its terminal has closed, and the run must be cleared away all the same
+                os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
+
+    def _followed(self) -> dict[str, Any] | None:
+        """Return the deployment when it has ended, or None after the second Ctrl-C."""
         while True:
             try:
                 document = self._look()
                 if document["status"] in TERMINAL:
-                    break
+                    return document
+                if self.signal and not self.interrupts:
+                    self.interrupts = 1
+                    self._shut_down()
+                    with suppress(OSError):  # the reader of a pipe may have got the same signal
+                        self.session.output.log(f"{signal.Signals(self.signal).name}: shutting it down")
                 if self.limit is not None and time.monotonic() > self.limit and not self.timed_out:
                     self.timed_out = True
                     self.session.output.log(f"not finished after {self.timeout_s:g} s: shutting it down")
@@ -64,10 +105,9 @@ class Watch:
                     self.session.output.log(
                         f"no longer waiting for the end; {DMS} show {self.key[:8]} shows the deployment"
                     )
-                    return EXIT_INTERRUPTED
+                    return None
                 self.session.output.log("shutting it down; press Ctrl-C again to return without waiting")
                 self._shut_down()
-        return self._ended(document, remove)
 
     def _look(self) -> dict[str, Any]:
         document = self.session.get(f"/deployments/{self.key}/")
@@ -152,7 +192,7 @@ class Watch:
         if self.timed_out:
             return EXIT_TIMED_OUT
         if self.interrupts:
-            return EXIT_INTERRUPTED
+            return 128 + (self.signal or signal.SIGINT)
         if exit_code is not None:
             # An executor may report a signal as a negative number.
             return exit_code if 0 <= exit_code <= 255 else 128 + abs(exit_code) % 128
