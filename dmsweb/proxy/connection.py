@@ -7,13 +7,11 @@ before they read the answer.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Iterable
 from typing import cast
 
-import httptools
-
-from dmsweb.proxy.rules.headers import NO_BODY, Headers
+from dmsweb.proxy.rules.answers import Answer, NotHttp
+from dmsweb.proxy.rules.headers import Headers
 
 # A connection stops reading while more than this waits for the browser.
 FULL_BYTES = 1 << 20
@@ -29,26 +27,20 @@ class ServiceConnection(asyncio.Protocol):
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None
         self.lost = False
-        self.reusable = self.sent = False
-        self._writable = asyncio.Event()
-        self._writable.set()
-        self._begin("GET")
-
-    def _begin(self, method: str) -> None:
         # Whether the whole request has been sent. Otherwise the service would take the next one for its rest.
         self.sent = False
-        self._method = method
-        self._parser = httptools.HttpResponseParser(self)
-        self._status = 0
-        self._headers: Headers = []
-        self._head = self._over = self._chunked = False
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._answer = Answer("GET")
         self._fault: Exception | None = None
-        # The rest of a body of known length does not need the parser.
-        self._left: int | None = None
-        self._plain = False
-        self._pieces: deque[bytes] = deque()
+        self._pieces: list[bytes] = []
         self._waiting = 0
         self._news: asyncio.Future[None] | None = None
+
+    @property
+    def reusable(self) -> bool:
+        """Whether it can carry another request. Any byte that comes while it rests ends that."""
+        return self.sent and self._answer.reusable and not self.lost
 
     # Called by the transport.
 
@@ -56,15 +48,16 @@ class ServiceConnection(asyncio.Protocol):
         self.transport = cast("asyncio.Transport", transport)  # uvloop's has no base class in common
 
     def data_received(self, data: bytes) -> None:
-        if self._plain:
-            self._take(data)
-        else:
-            try:
-                self._parser.feed_data(data)
-            except httptools.HttpParserError as fault:
-                self._fail(Broken(f"its answer is not HTTP: {fault}"))
-                return
-            self._plain = self._head and self._left is not None and not self._over
+        if self._fault is not None or self._answer.over:
+            self.close()
+            return
+        try:
+            self._answer.feed(data, self._pieces)
+        except NotHttp as fault:
+            self._fault = Broken(str(fault))
+        self._waiting += len(data)
+        if self._pieces and self._waiting > FULL_BYTES and self.transport is not None:
+            self.transport.pause_reading()
         self._tell()
 
     def eof_received(self) -> bool:
@@ -73,66 +66,16 @@ class ServiceConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self.lost = True
         self._writable.set()
-        if self._head and not self._over and self._left is None and not self._chunked and exc is None:
-            self._over = True  # an answer without a length lasts until the end of the connection
-            self._tell()
-        else:
-            self._fail(exc or Broken("it closed the connection before the end of its answer"))
+        if exc is None and self._fault is None:
+            self._answer.closed()
+        self._fault = self._fault or exc or Broken("it closed the connection before the end of its answer")
+        self._tell()
 
     def pause_writing(self) -> None:
         self._writable.clear()
 
     def resume_writing(self) -> None:
         self._writable.set()
-
-    # Called by the parser.
-
-    def on_status(self, status: bytes) -> None:
-        self._headers = []
-
-    def on_header(self, name: bytes, value: bytes) -> None:
-        self._headers.append((name.lower(), value))
-
-    def on_headers_complete(self) -> None:
-        status = self._parser.get_status_code()
-        if status < 200:
-            return  # 100 and 103 come before the answer
-        self._status, self._head = status, True
-        given = dict(self._headers)
-        self._chunked = b"chunked" in given.get(b"transfer-encoding", b"").lower()
-        length = given.get(b"content-length", b"")
-        self._left = int(length) if length.isdigit() and not self._chunked else None
-        self.reusable = self._parser.should_keep_alive() and (self._left is not None or self._chunked)
-        if self._method == "HEAD" or status in NO_BODY or self._left == 0:
-            self.reusable = self._parser.should_keep_alive()
-            self._over = True
-
-    def on_body(self, body: bytes) -> None:
-        self._take(body)
-
-    def on_message_complete(self) -> None:
-        if self._head and self._left is None:
-            self._over = True
-
-    def _take(self, data: bytes) -> None:
-        if self._over:
-            self.reusable = False  # more than the announced length
-            return
-        if self._left is not None:
-            if len(data) > self._left:
-                data, self.reusable = data[: self._left], False
-            self._left -= len(data)
-            self._over = self._left == 0
-        self._pieces.append(data)
-        self._waiting += len(data)
-        if self._waiting > FULL_BYTES and self.transport is not None:
-            self.transport.pause_reading()
-
-    def _fail(self, fault: Exception) -> None:
-        if not self._over:
-            self._fault = self._fault or fault
-        self.reusable = False
-        self._tell()
 
     def _tell(self) -> None:
         if self._news is not None and not self._news.done():
@@ -149,7 +92,7 @@ class ServiceConnection(asyncio.Protocol):
 
     def send_head(self, method: str, target: bytes, headers: Iterable[tuple[bytes, bytes]]) -> None:
         """Begin a request."""
-        self._begin(method)
+        self.sent, self._answer, self._pieces, self._waiting = False, Answer(method), [], 0
         lines = [method.encode() + b" " + target + b" HTTP/1.1"]
         lines += [name + b": " + value for name, value in headers]
         self._write(b"\r\n".join(lines) + b"\r\n\r\n")
@@ -166,21 +109,21 @@ class ServiceConnection(asyncio.Protocol):
 
     async def head(self) -> tuple[int, Headers]:
         """Return the status and the headers of the answer."""
-        while not self._head:
+        while not self._answer.status:
             if self._fault is not None:
                 raise self._fault
             await self._changed()
-        return self._status, self._headers
+        return self._answer.status, self._answer.headers
 
     async def piece(self) -> bytes | None:
         """Return the next part of the answer's body; None at its end."""
         while not self._pieces:
-            if self._over:
+            if self._answer.over:
                 return None
             if self._fault is not None:
                 raise self._fault
             await self._changed()
-        data = self._pieces.popleft() if len(self._pieces) == 1 else b"".join(self._pieces)
+        data = b"".join(self._pieces)
         self._pieces.clear()
         self._waiting = 0
         if not self.lost and self.transport is not None:
@@ -189,5 +132,6 @@ class ServiceConnection(asyncio.Protocol):
 
     def close(self) -> None:
         """End the connection at once."""
+        self.lost = True
         if self.transport is not None:
             self.transport.abort()

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import MutableMapping
 from http import HTTPStatus
 from typing import Any
-from urllib.parse import parse_qs, quote, urlencode
+from urllib.parse import parse_qs, urlencode
 
 from channels.db import database_sync_to_async
 from django.conf import settings
@@ -24,9 +24,9 @@ from deployments.outside import Unopened
 from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
-from dmsweb.proxy.http import Receive, Scope, Send, exchange
+from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
 from dmsweb.proxy.rules.headers import SAFE, Headers, cookie, from_elsewhere, to_service
-from dmsweb.proxy.rules.hosts import LOCAL, service_named, split
+from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
 from dmsweb.proxy.websocket import carry
 from workers.connection.copies import UPDATING, Way, service_port
 
@@ -137,8 +137,8 @@ class Request:
             await self._check_link(made)
         else:
             made = await database_sync_to_async(visit_enter)(self.name, asked.get("ticket", [""])[0])
-        path = asked.get("path", ["/"])[0]
-        await self._redirect(local_path(path), HTTPStatus.SEE_OTHER, self._cookie("visit", made))
+        to = location(f"{self.scheme}://{self.host}", asked.get("path", ["/"])[0])
+        await self._redirect(to, HTTPStatus.SEE_OTHER, self._cookie("visit", made))
 
     async def _check_link(self, secret: str) -> None:
         """Refuse a link that does not count any more."""
@@ -172,8 +172,7 @@ class Request:
         return settings.DMS_PUBLIC_URL or f"{self.scheme}://{settings.DMS_APPS_DOMAIN}{port}"
 
     def _path(self) -> str:
-        query = self.scope["query_string"].decode("latin-1")
-        return quote(self.scope["path"], safe="/:@!$&'()*+,;=~-._") + (f"?{query}" if query else "")
+        return target_of(self.scope).decode("latin-1")
 
     async def _redirect(self, to: str, status: int = HTTPStatus.FOUND, *more: tuple[bytes, bytes]) -> None:
         headers = [(b"location", to.encode("latin-1")), (b"referrer-policy", b"no-referrer"), *more]
@@ -214,8 +213,3 @@ class Request:
             headers = [*headers, RETRY_AFTER]
         await self.send({"type": f"{kind}.start", "status": int(status), "headers": [*headers, *length]})
         await self.send({"type": f"{kind}.body", "body": body})
-
-
-def local_path(path: str) -> str:
-    """Return a path of the same origin; other texts lead to the first page."""
-    return path if path.startswith("/") and not path.startswith(("//", "/\\")) and path.isprintable() else "/"

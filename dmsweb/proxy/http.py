@@ -32,7 +32,7 @@ class Pool:
         """Return the connection that was used last, if it is still open and has rested for less than `idle_s`."""
         idle = self._idle.get(port, {}).get(copy, [])
         while idle and time.monotonic() - idle[-1][0] < idle_s:
-            if not (connection := idle.pop()[1]).lost:
+            if (connection := idle.pop()[1]).reusable:
                 return connection
         return None
 
@@ -59,6 +59,11 @@ class Pool:
 
 
 POOL = Pool()
+
+
+def target_of(scope: Scope) -> bytes:
+    """Return the path and the query of a request, as its client wrote them."""
+    return bytes(scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b""))
 
 
 async def exchange(
@@ -90,8 +95,7 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
         headers = [*headers, (b"transfer-encoding", b"chunked")]
     # Only such a request may be sent twice, which it has to be if its kept connection turns out to be closed.
     repeatable, reuse = scope["method"] in SAFE and not has_body, True
-    path = scope["raw_path"] + (b"?" + scope["query_string"] if scope["query_string"] else b"")
-    port = way.port
+    path, port = target_of(scope), way.port
 
     async def connected(copy: Copy) -> tuple[Copy, ServiceConnection, bool]:
         # A new way to another machine needs TLS and a WebSocket. Servers keep one open that they have just used.
@@ -128,7 +132,10 @@ async def _exchange(way: Way, scope: Scope, headers: Headers, receive: Receive, 
             if sending is not None:
                 sending.cancel()
                 await asyncio.gather(sending, return_exceptions=True)
-            if whole and connection.reusable and connection.sent and not connection.lost:
+            # A service that ignores a body reads it as a further request, and the next visitor would get that answer.
+            # Only a way to another machine costs enough to be kept after a body, where the method expects one.
+            doubtful = has_body and (scope["method"] in SAFE or not copy.far)
+            if whole and connection.reusable and not doubtful:
                 POOL.give(port, copy, connection)
             else:
                 connection.close()

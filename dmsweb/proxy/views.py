@@ -25,7 +25,7 @@ from deployments.open.selectors import access_at
 from deployments.open.services import OPEN
 from deployments.open.visits import address_of, allocation_at, visit_ask
 from deployments.selectors import lacks_on, visible_to
-from dmsweb.proxy.front import ENTER, local_path
+from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
 from node.actors.invocation import may
 from node.pages.requests import invoke
@@ -50,7 +50,7 @@ def open_name(request: HttpRequest, name: str) -> HttpResponse:
         raise Http404("there is no such service, or it belongs to somebody else")
     at = request.GET.get("host", "")
     own = at if address.domain and split(at)[0] == address.domain else ""
-    return _enter(request, found, address.port, address, local_path(request.GET.get("path", "/")), own)
+    return _enter(request, found, address.port, address, request.GET.get("path", "/"), own)
 
 
 @login_required

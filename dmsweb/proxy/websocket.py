@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
+from dataclasses import replace
 
 from websockets.asyncio.client import ClientConnection
 from websockets.client import ClientProtocol
@@ -14,7 +16,8 @@ from websockets.uri import parse_uri
 from capabilities.rules.numbers import NUMBERS
 from deployments.open.routes import Copy
 from deployments.outside import Unopened
-from dmsweb.proxy.http import Receive, Scope, Send, Watch
+from dmsweb.proxy.http import Receive, Scope, Send, Watch, target_of
+from dmsweb.proxy.rules.answers import NotHttp, head_end, head_of
 from dmsweb.proxy.rules.headers import Headers, to_browser
 from dmsweb.sockets.watch import ACCESS_ENDED, Lapsed
 from workers.connection.copies import Way, connect_to
@@ -22,6 +25,25 @@ from workers.connection.copies import Way, connect_to
 # The client library writes these itself.
 OF_THE_HANDSHAKE = frozenset((b"host", b"origin", b"user-agent"))
 LEFT = 1001
+
+
+class ServiceSocket(ClientConnection):
+    """A WebSocket to a service. The library reads the answer to the handshake strictly, so it gets a mended one."""
+
+    _held: bytes | None = b""
+
+    def data_received(self, data: bytes) -> None:
+        if self._held is not None:
+            searched, data = len(self._held), self._held + data
+            with suppress(NotHttp):  # the library then says what is wrong
+                if not (end := head_end(data, searched)):
+                    self._held = data
+                    return
+                head = head_of(data[:end])
+                fields = b"".join(b"%b: %b\r\n" % field for field in head.headers)
+                data = b"HTTP/1.1 %d \r\n%b\r\n%b" % (head.status, fields, data[end:])
+            self._held = None
+        super().data_received(data)
 
 
 async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send: Send, watch: Watch) -> None:
@@ -49,12 +71,14 @@ async def carry(way: Way, scope: Scope, headers: Headers, receive: Receive, send
 async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> ClientConnection | None:
     """Shake hands with the service, then with the browser. Return None if the service refuses."""
     given = dict(scope["headers"])
-    query = b"?" + scope["query_string"] if scope["query_string"] else b""
-    host, path = given[b"host"].decode("latin-1"), (scope["raw_path"] + query).decode("latin-1")
+    # The library's parser would drop a part of the path, such as `;jsessionid=1`.
+    uri = replace(
+        parse_uri(f"ws://{given[b'host'].decode('latin-1')}"), path=target_of(scope).decode("latin-1")
+    )
 
     async def connected(copy: Copy) -> ClientConnection:
         protocol = ClientProtocol(
-            parse_uri(f"ws://{host}{path}"),
+            uri,
             origin=Origin(given[b"origin"].decode("latin-1")) if b"origin" in given else None,
             subprotocols=[Subprotocol(name) for name in scope["subprotocols"]] or None,
             max_size=NUMBERS.visit_message_max_bytes,
@@ -62,7 +86,7 @@ async def _opened(way: Way, scope: Scope, headers: Headers, send: Send) -> Clien
         _, made = await connect_to(
             copy.key,
             way.port.number,
-            lambda: ClientConnection(protocol, ping_interval=None, close_timeout=1.0, max_queue=4),
+            lambda: ServiceSocket(protocol, ping_interval=None, close_timeout=1.0, max_queue=4),
         )
         assert isinstance(made, ClientConnection)
         return made

@@ -63,7 +63,8 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
         except ValueError:
             return False
         places = {named} if origin_of(urljoin(request.build_absolute_uri("/"), url)) in own else set()
-        return url_has_allowed_host_and_scheme(url, allowed_hosts=places)
+        # Django refuses long addresses. The query, which may hold a long path of a service, cannot change the host.
+        return url_has_allowed_host_and_scheme(url.partition("?")[0], allowed_hosts=places)
 
     def add_message(
         self,

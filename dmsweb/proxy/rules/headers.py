@@ -41,9 +41,14 @@ def cookie(headers: Headers, name: str) -> str:
     )
 
 
+def listed(headers: Headers, header: bytes) -> list[bytes]:
+    """Return the items of a header that is a list, in small letters."""
+    return [item.strip().lower() for name, value in headers if name == header for item in value.split(b",")]
+
+
 def _named_by_connection(headers: Headers) -> set[bytes]:
-    values = [value for name, value in headers if name == b"connection"]
-    return {item.strip().lower() for value in values for item in value.split(b",")}
+    # Without its length, a service would read the body of a request as a further request.
+    return set(listed(headers, b"connection")) - {b"content-length", b"host"}
 
 
 def to_service(headers: Headers, *, client: str, scheme: str) -> Headers:

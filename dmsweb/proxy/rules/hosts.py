@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from string import punctuation
+from urllib.parse import quote
 
 from capabilities.rules.hosts import loopback
 
@@ -38,3 +40,11 @@ def service_host(host: str, name: str, domain: str) -> str | None:
     if loopback(at.strip("[]")):
         return f"{name}.{LOCAL}{port}"
     return f"{name}.{domain}{port}" if domain else None
+
+
+def location(origin: str, path: str) -> str:
+    """Return the `Location` that leads to a path and query of this origin. Other texts lead to its first page."""
+    if not path.startswith("/") or not path.isprintable():
+        return "/"
+    # Alone, such a path would name another host.
+    return (origin if path.startswith(("//", "/\\")) else "") + quote(path, safe=punctuation)

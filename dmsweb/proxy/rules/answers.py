@@ -1,0 +1,227 @@
+"""Reads a service's answer as leniently as browsers and curl do (RFC 9112), without a network.
+
+The browser never gets these bytes: the site's server writes the head and the framing anew. Lenient reading endangers
+only the next request on the same connection, which could take the rest of this answer for its own. So a connection is
+used again only after an answer that needed no mending.
+
+The usual parsers do not serve: h11 and llhttp refuse some of these answers, and do not tell which others they mended.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from dmsweb.proxy.rules.headers import NO_BODY, Headers, listed
+
+# Browsers take this much. It also bounds the interim answers, a chunk's first line and the trailers.
+HEAD_MAX_BYTES = 256 << 10
+HEAD_END = re.compile(rb"\n\r?\n")
+STATUS_LINE = re.compile(rb"HTTP/\d(?:\.\d)?[ \t]+([1-9]\d\d)(?!\d)", re.IGNORECASE)
+NAME = rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+"
+FIELD = re.compile(rb"(%b)[ \t]*:(.*)" % NAME)
+CORRECT_HEAD = re.compile(rb"HTTP/1\.[01] \d{3}(?: [^\r\n]*)?\r\n(?:%b:[^\r\n]*\r\n)*\r\n" % NAME)
+CHUNK_SIZE = re.compile(rb"[ \t]*([0-9A-Fa-f]{1,16})[ \t]*(?:;[^\r]*)?")
+LENGTH = re.compile(rb"\+?\d{1,19}")
+SPACES = bytes.maketrans(b"\r\v\f", b"   ")
+SWITCHING = 101
+# The site's server knows no higher status.
+STATUS_MAX = 599
+
+
+class NotHttp(ValueError):
+    """The answer cannot be passed on. The text says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class Head:
+    """The status and the headers of an answer, with names in small letters. `correct`: nothing had to be mended."""
+
+    status: int
+    headers: Headers
+    correct: bool
+    lasting: bool
+
+
+def head_end(data: bytes | bytearray, searched: int = 0) -> int:
+    """Return where the head ends that the bytes begin with, 0 if more must come. `searched` bytes had no end."""
+    if not b"HTTP/".startswith(bytes(data[:5]).upper()):
+        raise NotHttp(f"its answer is not HTTP: it begins with {bytes(data[:20])!r}")
+    found = HEAD_END.search(data, max(0, searched - 2))
+    if (found.end() if found else len(data)) > HEAD_MAX_BYTES:
+        raise NotHttp(f"the headers of its answer have more than {HEAD_MAX_BYTES >> 10} KiB")
+    return found.end() if found else 0
+
+
+def head_of(data: bytes) -> Head:
+    """Read a whole head. Folded lines are joined, and lines that are no header are left out."""
+    first, *lines = data.translate(SPACES).split(b"\n")
+    status = STATUS_LINE.match(first)
+    if status is None or b"\0" in data:
+        raise NotHttp(
+            f"its answer is not HTTP: it {'has a NUL' if status else f'begins with {first[:40]!r}'}"
+        )
+    if int(status[1]) > STATUS_MAX:
+        raise NotHttp(f"its answer has the status {int(status[1])}, and HTTP ends at {STATUS_MAX}")
+    fields: list[tuple[bytes, list[bytes]]] = []
+    parts: list[bytes] = []
+    for line in lines:
+        if line.startswith((b" ", b"\t")):
+            parts.append(line.strip())
+        elif field := FIELD.match(line):
+            parts = [field[2].strip()]
+            fields.append((field[1].lower(), parts))
+        else:
+            parts = []
+    headers = [(name, b" ".join(filter(None, parts))) for name, parts in fields]
+    options = listed(headers, b"connection")
+    lasting = b"close" not in options and (first.startswith(b"HTTP/1.1") or b"keep-alive" in options)
+    return Head(int(status[1]), headers, CORRECT_HEAD.fullmatch(data) is not None, lasting)
+
+
+class Part(Enum):
+    """The part of an answer that comes next."""
+
+    HEAD = auto()
+    COUNTED = auto()
+    UNTIL_CLOSED = auto()
+    CHUNK_SIZE = auto()
+    CHUNK = auto()
+    CHUNK_END = auto()
+    TRAILERS = auto()
+    NOTHING = auto()
+
+
+class Answer:
+    """The answer to one request. `status` is 0 until its head has come. Trailers are read and left out."""
+
+    def __init__(self, method: str) -> None:
+        self.status = 0
+        self.headers: Headers = []
+        self._method = method
+        self._next = Part.HEAD
+        self._trusted = True
+        self._held = bytearray()
+        self._left = 0
+        self._passed_over = 0
+
+    @property
+    def over(self) -> bool:
+        """Whether the whole answer has come."""
+        return self._next is Part.NOTHING
+
+    @property
+    def reusable(self) -> bool:
+        """Whether the next bytes on the connection can only be the answer to a next request."""
+        return self.over and self._trusted
+
+    def closed(self) -> None:
+        """Note that the service has closed the connection in good order."""
+        self._trusted = False
+        if self._next in (Part.UNTIL_CLOSED, Part.TRAILERS):
+            self._next = Part.NOTHING
+
+    def feed(self, data: bytes, body: list[bytes]) -> None:
+        """Read the next bytes, and append those of the body to `body`. Raises NotHttp."""
+        at = 0
+        while at < len(data):
+            if self._next is Part.HEAD:
+                at = self._read_head(data, at)
+            elif self._next in (Part.COUNTED, Part.CHUNK):
+                piece = data[at : at + self._left]
+                body.append(piece)
+                at, self._left = at + len(piece), self._left - len(piece)
+                if not self._left:
+                    self._next = Part.NOTHING if self._next is Part.COUNTED else Part.CHUNK_END
+            elif self._next is Part.UNTIL_CLOSED:
+                body.append(data[at:])
+                return
+            elif self._next is Part.NOTHING:
+                self._trusted = False
+                return
+            else:
+                at = self._read_line(data, at)
+
+    def _read_head(self, data: bytes, at: int) -> int:
+        if not self._held and data[at] in b"\r\n":
+            self._trusted = False
+            self._pass_over(1)
+            return at + 1
+        before = len(self._held)
+        self._held += data[at : at + HEAD_MAX_BYTES + 1]
+        end = head_end(self._held, before)
+        if not end:
+            return len(data)
+        head = head_of(bytes(self._held[:end]))
+        self._held.clear()
+        self._trusted &= head.correct
+        if head.status == SWITCHING:
+            raise NotHttp("it switched to another protocol, which the request did not offer")
+        if head.status < 200:  # 100 and 103 come before the answer
+            self._pass_over(end)
+        else:
+            self._begin_body(head)
+        return at + end - before
+
+    def _begin_body(self, head: Head) -> None:
+        """Decide where the body ends (RFC 9112, 6.3), and leave at most one header that tells its length."""
+        codings, lengths = listed(head.headers, b"transfer-encoding"), listed(head.headers, b"content-length")
+        chunked = b"chunked" in codings
+        numbers = set() if chunked else {int(text) for text in lengths if LENGTH.fullmatch(text)}
+        if len(numbers) > 1:
+            raise NotHttp("its answer has several lengths that differ")
+        length = numbers.pop() if numbers else None
+        framing = (codings, lengths)
+        self._trusted &= head.lasting and framing in (
+            ([b"chunked"], []),
+            ([], [b"%d" % (length or 0)]),
+            ([], []),
+        )
+        self.status = head.status
+        self.headers = [header for header in head.headers if header[0] != b"content-length"]
+        if length is not None:
+            self.headers.append((b"content-length", b"%d" % length))
+        if self._method == "HEAD" or head.status in NO_BODY:
+            # Careless servers send the body all the same, and it may arrive after the next request has left.
+            self._trusted &= self._method != "HEAD" and not chunked and not length
+            self._next = Part.NOTHING
+        elif chunked:
+            self._next = Part.CHUNK_SIZE
+        elif length is None:
+            self._next = Part.UNTIL_CLOSED
+        else:
+            self._next, self._left = Part.COUNTED if length else Part.NOTHING, length
+
+    def _read_line(self, data: bytes, at: int) -> int:
+        """Read a line of a chunked body: a size, the end of a chunk, or a trailer."""
+        end = data.find(b"\n", at) + 1
+        self._held += data[at : end or len(data)]
+        if len(self._held) > HEAD_MAX_BYTES:
+            raise NotHttp("a line between the chunks of its answer has no end")
+        if not end:
+            return len(data)
+        self._trusted &= self._held.endswith(b"\r\n")
+        line = bytes(self._held[:-1]).removesuffix(b"\r")
+        self._held.clear()
+        if self._next is Part.TRAILERS:
+            self._pass_over(len(line))
+            self._trusted &= not line or FIELD.match(line) is not None
+            self._next = Part.TRAILERS if line else Part.NOTHING
+        elif self._next is Part.CHUNK_END:
+            if line:
+                raise NotHttp("a chunk of its answer is longer than it says")
+            self._next = Part.CHUNK_SIZE
+        elif size := CHUNK_SIZE.fullmatch(line):
+            self._left = int(size[1], 16)
+            self._next = Part.CHUNK if self._left else Part.TRAILERS
+        else:
+            raise NotHttp(f"a chunk of its answer has the size {line[:20]!r}")
+        return end
+
+    def _pass_over(self, count: int) -> None:
+        self._passed_over += count
+        if self._passed_over > HEAD_MAX_BYTES:
+            raise NotHttp(
+                f"its answer has more than {HEAD_MAX_BYTES >> 10} KiB that are neither head nor body"
+            )
