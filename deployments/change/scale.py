@@ -82,7 +82,9 @@ def _as_it_runs(scaled: Ensemble, running: Ensemble) -> Ensemble:
         had = running.allocations.get(name)
         if had is None and (others := services.get(spec.service)):
             had = copy_named(others[0], name)
-        specs[name] = replace(had, depends_on=spec.depends_on, copy_of=spec.copy_of) if had else spec
+        specs[name] = replace(
+            had or spec, depends_on=spec.depends_on, wait_for=spec.wait_for, copy_of=spec.copy_of
+        )
     nodes = {
         name: replace(node, peer=running.nodes.get(name, node).peer) for name, node in scaled.nodes.items()
     }

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from deployments.ensemble.graph import starts_sooner
 from deployments.ensemble.members.container import KEEP, KEEPING
 from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
 from deployments.rules.versions import content_of
@@ -51,6 +52,14 @@ def in_earlier_form(ensemble: Ensemble, before: Ensemble) -> Ensemble:
         for key, node in ensemble.nodes.items()
     }
     return replace(ensemble, allocations=allocations, nodes=nodes) if kept else ensemble
+
+
+def adds_only_conditions(ensemble: Ensemble, before: Ensemble) -> bool:
+    """Say whether an ensemble differs from `before` only in a `wait_for` that earlier translations did not write."""
+    specs = ensemble.allocations
+    plain = {name: replace(spec, wait_for={}) for name, spec in specs.items()}
+    sooner = any(starts_sooner(spec, specs) for spec in specs.values())
+    return not sooner and replace(ensemble, allocations=plain) == before
 
 
 def _later(spec: AllocationSpec) -> set[str]:

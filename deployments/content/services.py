@@ -14,7 +14,7 @@ from enum import Enum, auto
 from uuid import UUID
 
 from capabilities.models import Identity
-from deployments.content.earlier import in_earlier_form, is_earlier, on_earlier_nodes
+from deployments.content.earlier import adds_only_conditions, in_earlier_form, is_earlier, on_earlier_nodes
 from deployments.content.files import Comparison
 from deployments.content.tags import Tags, follows_tag, has_tag, with_pin
 from deployments.ensemble.members.container import BUILD
@@ -71,7 +71,13 @@ def revised(deployment: Deployment, ensemble: Ensemble, counts: Counts = Counts.
             causes[name] = compared[0].causes
     if counts is not Counts.EARLIER_IMAGE:
         specs |= _like_other_copies(specs, ensemble_in(deployment.version_id), revision.token)
-    return Revised(replace(ensemble, allocations=specs, nodes=wanted.nodes), causes)
+    made, before = (
+        replace(ensemble, allocations=specs, nodes=wanted.nodes),
+        ensemble_in(deployment.version_id),
+    )
+    if adds_only_conditions(made, before) and deployment.source.startswith(HEAD):
+        return Revised(before, causes)
+    return Revised(made, causes)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ from datetime import datetime
 from uuid import UUID
 
 from deployments.allocation.rules.health import ready
+from deployments.ensemble.model import HEALTHY, STARTED
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
@@ -125,6 +126,12 @@ class Instance:
     def ready(self) -> bool:
         """Whether what depends on it may start."""
         return ready(self.status, self.health, self.awaited_to_end)
+
+    def meets(self, condition: str | None) -> bool:
+        """Say whether an allocation may start that waits for this condition, or without one until it is ready."""
+        if condition == STARTED:
+            return self.status is not AllocationStatus.PENDING
+        return ready(self.status, self.health, self.awaited_to_end and condition != HEALTHY)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

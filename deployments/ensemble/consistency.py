@@ -9,7 +9,7 @@ from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
-from deployments.ensemble.model import Ensemble, NodeSpec, PortSpec
+from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.standby import data_warning, standby_name
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
@@ -239,8 +239,10 @@ def _dependencies(ensemble: Ensemble, node_of: dict[str, str], report: Report, p
     sound = True
     for name, spec in ensemble.allocations.items():
         for index, other in enumerate(spec.depends_on):
-            path = join(join(join("allocations", name), "depends_on"), index)
-            mark = places.mark("allocations", name, "depends_on", index)
+            member = "wait_for" if other in spec.wait_for else "depends_on"
+            item: str | int = other if other in spec.wait_for else index
+            path = join(join(join("allocations", name), member), item)
+            mark = places.mark("allocations", name, member, item)
             if other == name:
                 sound = False
                 report.error(path, mark, f"allocation {name} depends on itself", "remove the line")
@@ -254,6 +256,11 @@ def _dependencies(ensemble: Ensemble, node_of: dict[str, str], report: Report, p
                     mark,
                     f"{name} is on node {node_of[name]}, but {other}, which it depends on, on {node_of[other]}",
                     "put both on the same node",
+                )
+            elif spec.wait_for.get(other) == COMPLETED != ensemble.allocations[other].ready_when:
+                hint = f"give {other} `type: task` and `ready_when: completed`"
+                report.error(
+                    path, mark, f"{name} waits for the end of {other}, which does not expect that", hint
                 )
     if not sound:
         return

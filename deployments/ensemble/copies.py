@@ -150,7 +150,7 @@ def _following(spec: AllocationSpec, names: Names) -> AllocationSpec:
     if owners := names.get(spec.network_of):
         mode = f"{SHARED_NETWORK}{owners[0]}"
         execution = replace(execution, params={**execution.params, "network_mode": mode})
-    return replace(spec, depends_on=_all(spec.depends_on, names), execution=execution)
+    return replace(spec.with_dependencies(names), execution=execution)
 
 
 def _supervising(group: SupervisorSpec, names: Names) -> SupervisorSpec:
@@ -169,10 +169,8 @@ def _spread(ensemble: Ensemble, leaving: Sequence[str]) -> Ensemble:
             edges += (replace(edge, source=own) for edge in ensemble.edges if edge.source == node.name)
             edges += (replace(edge, target=own) for edge in ensemble.edges if edge.target == node.name)
         nodes[node.name] = _holding(node, [name for name in node.allocations if name not in gone])
-    specs = {
-        name: replace(spec, depends_on=tuple(other for other in spec.depends_on if other not in gone))
-        for name, spec in ensemble.allocations.items()
-    }
+    nothing = dict.fromkeys(gone, ())
+    specs = {name: spec.with_dependencies(nothing) for name, spec in ensemble.allocations.items()}
     return replace(ensemble, allocations=specs, nodes=nodes, edges=tuple(edges))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.model import COMPLETED, NONE, STARTED, AllocationSpec, Ensemble
 
 
 class Cycle(ValueError):
@@ -18,6 +18,18 @@ class Cycle(ValueError):
 def levels(ensemble: Ensemble) -> dict[str, int]:
     """Return the level of each allocation: 0 waits for nothing, n only for lower levels. Raise Cycle."""
     return levels_of({name: spec.depends_on for name, spec in ensemble.allocations.items()})
+
+
+def starts_sooner(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:
+    """Say whether one of an allocation's conditions is known to hold before a plain `depends_on` would."""
+
+    def sooner(other: AllocationSpec, condition: str) -> bool:
+        checked = other.healthcheck is not None and other.healthcheck.type != NONE
+        return (condition == STARTED and checked) or (
+            condition != COMPLETED and other.ready_when == COMPLETED
+        )
+
+    return any(sooner(specs[name], condition) for name, condition in spec.wait_for.items() if name in specs)
 
 
 def levels_of(depends_on: Mapping[str, Iterable[str]]) -> dict[str, int]:

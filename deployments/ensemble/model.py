@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
@@ -14,6 +14,9 @@ EXECUTORS = ("docker", "process", "vm", "firecracker", "containerd", "null")
 # Whether the dependents of an allocation wait for its start or for its end.
 STARTED, COMPLETED = "started", "completed"
 READY_WHEN = (STARTED, COMPLETED)
+# An allocation may wait for these conditions of another. Here `started` does not include a passed health check.
+HEALTHY = "healthy"
+CONDITIONS = (STARTED, HEALTHY, COMPLETED)
 ALLOCATION_RECOVERIES = ("stay_down", "one_for_one", "one_for_all", "rest_for_one")
 NODE_RECOVERIES = ("stay_down", "restart", "redeploy")
 ESCALATIONS = ("redeploy", "teardown")
@@ -202,6 +205,7 @@ class AllocationSpec:
     Without a `restart` the site's limit of restarts holds. `retry` says how often a failed task runs again,
     `ready_when` whether dependents wait for its start (and health) or for its end. `results` are the paths of files and
     folders that the site keeps when an attempt ends. `copy_of` names the service of which it is one of several copies.
+    `wait_for` has a condition for some of `depends_on`, which then counts in the place of their `ready_when`.
     Only `Parsed.written` has `replicas` and `spread`: the parser makes copies of them.
     The site draws a new `revision` whenever a version changes what it runs, be that only a secret's value.
     """
@@ -216,6 +220,7 @@ class AllocationSpec:
     healthcheck: HealthcheckSpec | None = None
     failure_recovery: str = "stay_down"
     depends_on: tuple[str, ...] = ()
+    wait_for: Mapping[str, str] = field(default_factory=dict)
     ready_when: str = STARTED
     provision: tuple[str, ...] = ()
     keys: tuple[KeySpec, ...] = ()
@@ -233,6 +238,12 @@ class AllocationSpec:
     def with_params(self, params: Mapping[str, Any]) -> AllocationSpec:
         """Return it with other parameters of its execution."""
         return replace(self, execution=replace(self.execution, params=params))
+
+    def with_dependencies(self, names: Mapping[str, Sequence[str]]) -> AllocationSpec:
+        """Return it with other dependencies in the place of those in `names`, under the same conditions."""
+        pairs = [(old, new) for old in self.depends_on for new in names.get(old, (old,))]
+        conditions = {new: self.wait_for[old] for old, new in pairs if old in self.wait_for}
+        return replace(self, depends_on=tuple(new for _, new in pairs), wait_for=conditions)
 
     @property
     def service(self) -> str:

@@ -26,7 +26,7 @@ from deployments.ensemble.secrets import LOGIN, VARIABLES
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
-IN_PLACE: Final = frozenset({"depends_on", "ready_when", "copy_of", "update", "rollback"})
+IN_PLACE: Final = frozenset({"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback"})
 # The lists of an execution whose order means nothing.
 UNORDERED: Final = ("cap_add", "cap_drop", "network_aliases", "tmpfs", EXPOSE, UNNAMED)
 
@@ -175,7 +175,7 @@ def only(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     nodes = [node.name for node in ensemble.nodes.values() if not wanted.isdisjoint(node.allocations)]
     part = part_of(narrowed(ensemble, wanted, {}), set(nodes))
     alone = {
-        name: replace(spec, depends_on=tuple(other for other in spec.depends_on if other in wanted))
+        name: spec.with_dependencies({other: () for other in spec.depends_on if other not in wanted})
         for name, spec in part.allocations.items()
     }
     return replace(part, allocations=alone)

@@ -16,8 +16,8 @@ from deployments.ensemble.text.placeholders import SECRET, unescape
 
 # The key in the metadata of a one-off whose value is the id of the other deployment.
 RUN_OF: Final = "run_of"
-# The names and the address of a service stay its own, and a task is neither kept nor restarted.
-_LEFT_OUT: Final = frozenset({"network_aliases", "mac_address", "restart_policy", "stdin_open", KEEP})
+# The names, the address and the terminal of a service stay its own, and a task is neither kept nor restarted.
+_LEFT_OUT: Final = frozenset({"network_aliases", "mac_address", "restart_policy", "stdin_open", "tty", KEEP})
 _NAME_LENGTH: Final = 59
 
 
@@ -49,15 +49,19 @@ def service_in(ensemble: Ensemble, name: str) -> AllocationSpec:
     return spec
 
 
-def needed_by(ensemble: Ensemble, spec: AllocationSpec) -> list[str]:
-    """Return the services on which an allocation depends, also through others."""
-    found: dict[str, str] = {}
-    waiting = list(spec.depends_on)
+def needed_by(ensemble: Ensemble, spec: AllocationSpec) -> dict[str, set[str | None]]:
+    """Return the services on which an allocation depends, also through others, each with the conditions asked of it."""
+    found: dict[str, set[str | None]] = {}
+    seen, waiting = {spec.name}, [spec]
     while waiting:
-        if (name := waiting.pop()) not in found:
-            found[name] = ensemble.allocations[name].service
-            waiting += ensemble.allocations[name].depends_on
-    return sorted(set(found.values()))
+        one = waiting.pop()
+        for name in one.depends_on:
+            other = ensemble.allocations[name]
+            found.setdefault(other.service, set()).add(one.wait_for.get(name))
+            if name not in seen:
+                seen.add(name)
+                waiting.append(other)
+    return dict(sorted(found.items()))
 
 
 def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: str, peer: str) -> Ensemble:

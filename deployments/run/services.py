@@ -6,7 +6,7 @@ from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import ensemble_document
-from deployments.ensemble.model import AllocationSpec, Ensemble
+from deployments.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.ensemble.parts import with_environment
 from deployments.models import Allocation, Deployment
 from deployments.remote.services.parts import environment_of
@@ -53,7 +53,7 @@ def _peer(ensemble: Ensemble, spec: AllocationSpec, rows: list[Allocation]) -> s
     return min(rows, key=distance).node.peer_id if rows else ""
 
 
-def _demand_ready(service: str, needed: list[str], rows: list[Allocation]) -> None:
+def _demand_ready(service: str, needed: dict[str, set[str | None]], rows: list[Allocation]) -> None:
     copies = {name: [row for row in rows if row.workload.service == name] for name in needed}
     if absent := [name for name, listed in copies.items() if not listed]:
         raise Refusal(
@@ -62,7 +62,8 @@ def _demand_ready(service: str, needed: list[str], rows: list[Allocation]) -> No
             status=409,
             hint=f"{DMS} apply deploys it; with --no-deps the command runs without it",
         )
-    if unready := [str(row) for listed in copies.values() if not any(map(_ready, listed)) for row in listed]:
+    unmet = (name for name, listed in copies.items() if not any(_meets(row, needed[name]) for row in listed))
+    if unready := [str(row) for name in unmet for row in copies[name]]:
         raise Refusal(
             "dependency_not_ready",
             f"{service} depends on {', '.join(unready)}, which is not ready",
@@ -72,8 +73,10 @@ def _demand_ready(service: str, needed: list[str], rows: list[Allocation]) -> No
         )
 
 
-def _ready(row: Allocation) -> bool:
+def _meets(row: Allocation, conditions: set[str | None]) -> bool:
     if row.status == Status.COMPLETED:
         return row.workload.may_complete
     running = row.status == Status.RUNNING and row.desired == Desired.RUN
-    return running and row.up_at is not None and not row.awaited_to_end
+    if conditions == {STARTED}:
+        return running
+    return running and row.up_at is not None and (conditions <= {STARTED, HEALTHY} or not row.awaited_to_end)

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from deployments.ensemble import limits
-from deployments.ensemble.model import LIMIT, SHARED_NETWORK
+from deployments.ensemble.model import COMPLETED, HEALTHY, IMAGE, KEEP, LIMIT, NONE, SHARED_NETWORK, STARTED
 from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
 from deployments.translate.emit import Noted
@@ -14,7 +14,8 @@ from deployments.translate.grouping import nodes_of
 from deployments.translate.naming import Names
 from deployments.translate.notes import Notes
 from deployments.translate.ports import public_ports
-from deployments.translate.service import COMPLETED, STARTED, Service
+from deployments.translate.service import Service
+from deployments.translate.starting.order import Wait
 
 
 @dataclass(slots=True)
@@ -72,19 +73,29 @@ def _settle_network(service: Service, known: dict[str, Service], notes: Notes) -
         del service.execution["network_mode"]
         return
     service.execution["network_mode"] = f"{SHARED_NETWORK}{name}"
-    service.depends_on.setdefault(name, (STARTED, service.mark))
+    service.depends_on.setdefault(name, Wait(STARTED, service.mark))
 
 
 def _settle_dependencies(service: Service, known: dict[str, Service], notes: Notes) -> None:
-    for name, (condition, mark) in list(service.depends_on.items()):
+    for name, wait in list(service.depends_on.items()):
         path = join(service.path, "depends_on")
         other = known.get(name)
         if other is None or name == service.name:
             del service.depends_on[name]
             what = "itself" if other is not None else f"{name[:60]!r}, which is not there"
-            notes.lost(path, mark, f"it waits for {what}")
-        elif condition == COMPLETED:
+            if wait.required:
+                notes.lost(path, wait.mark, f"it waits for {what}")
+            continue
+        if wait.condition == COMPLETED:
             other.task = other.awaited_to_end = True
+        elif wait.condition == HEALTHY:
+            other.awaited_healthy = True
+            if other.health == {"type": NONE}:
+                said = f"it waits for the health of {name[:60]}, whose check is off: its start counts"
+                notes.lost(path, wait.mark, said)
+        if not wait.required and wait.condition != STARTED:
+            said = f"it does not start if {name[:60]} fails, although that is not required"
+            notes.lost(path, wait.mark, said, "write `condition: service_started`")
 
 
 def _aliases(service: Service, own: str, notes: Notes) -> list[str]:
@@ -138,11 +149,15 @@ def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> 
         policy["network_aliases"] = aliases
     found |= {"resources": resources, "execution": service.execution | policy}
     if service.depends_on:
+        # A site of an earlier release reads only the first of the two.
         found["depends_on"] = [names[other] for other in service.depends_on]
+        found["wait_for"] = {names[other]: wait.condition for other, wait in service.depends_on.items()}
     if service.awaited_to_end:
         found["ready_when"] = "completed"
     if service.health and not service.task:
         found["healthcheck"] = service.health
+    elif service.task and service.awaited_healthy:
+        found["healthcheck"] = service.health or {"type": IMAGE, "on_unhealthy": KEEP}
     if service.volumes:
         found["volume"] = service.volumes
     found |= service.updates

@@ -33,6 +33,7 @@ from deployments.translate.notes import (
 from deployments.translate.project.read import Contents, Model, Project
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 from deployments.translate.service import Service, read_service
+from deployments.translate.starting.order import implied, needed
 from deployments.translate.storage.files import Beside, Carried
 from deployments.translate.storage.mounts import Sources, own_prefix, with_volumes_from
 
@@ -225,10 +226,11 @@ def _services(
             notes.refuse(path, section.mark_of(name), f"a service is a map, not {kind(node)}")
             continue
         whole[name] = node
+    wanted = _wanted(whole, profiles)
+    before = {name: implied(node, wanted) for name, node in whole.items()}
     whole = {
         name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
     }
-    wanted = _wanted(whole, profiles)
     found, size = [], 0
     for name, node in whole.items():
         path, mark = join("services", name), section.mark_of(name)
@@ -236,7 +238,7 @@ def _services(
             notes.lost(path, mark, "its profile is not chosen: the service is left out", LEFT_OUT)
             continue
         service = read_service(name, Part(notes, path, node), sources, carried, contents, variables)
-        service.mark = mark
+        service.mark, service.depends_on = mark, before[name] | service.depends_on
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
         size += max(1, service.replicas) * least_bytes(repeated)
         if size > NUMBERS.ensemble_max_bytes:
@@ -257,7 +259,7 @@ def _services(
 
 
 def _wanted(services: dict[str, Mapping], profiles: frozenset[str]) -> set[str]:
-    """Return the services without a profile or with a chosen one, and all services for which they wait."""
+    """Return the services without a profile or with a chosen one, and all services that they need."""
     waiting = [
         name
         for name, node in services.items()
@@ -270,7 +272,7 @@ def _wanted(services: dict[str, Mapping], profiles: frozenset[str]) -> set[str]:
         if name in found or name not in services:
             continue
         found.add(name)
-        waiting += _texts(services[name].items.get("depends_on"))
+        waiting += needed(services[name], services)
     return found
 
 

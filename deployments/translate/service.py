@@ -6,7 +6,6 @@ from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import Any
 
-from capabilities.rules.product import DMS
 from deployments.ensemble import limits
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
@@ -19,20 +18,21 @@ from deployments.translate.build import read_build
 from deployments.translate.container import read_container
 from deployments.translate.environment import read_environment
 from deployments.translate.health import read_health
-from deployments.translate.notes import Part, words
+from deployments.translate.notes import Part
 from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
+from deployments.translate.starting.order import Wait, read_depends_on
+from deployments.translate.starting.process import read_process
 from deployments.translate.storage.files import Carried
 from deployments.translate.storage.mounts import Sources, read_mounts
 from deployments.translate.updates import read_updates
 
 # The member in which a service says what only this program reads, and the node of a service that names none.
 OWN, NODE = "x-dms", "node1"
-HEALTHY, COMPLETED, STARTED = "service_healthy", "service_completed_successfully", "service_started"
 # These members mean the same in an ensemble, or make no difference to the workload.
-SILENT = frozenset({"expose", "profiles", "attach"})
+SILENT = frozenset({"profiles", "attach"})
 # These values say what holds anyway.
 USUAL = {"runtime": "runc", "isolation": "default"}
 # Other policies (daily, weekly, every_12h) ask the registry from time to time. They become `always`, which asks at
@@ -42,7 +42,6 @@ WHY = {
     "logging": "logging drivers: the node keeps the logs",
     "network_mode": "network modes: the ensemble's own network takes its place",
     "placement": f"the placement of Swarm: `{OWN}: {{spread: true}}` puts copies on different machines",
-    "tty": f"the terminal: {DMS} exec opens one",
 }
 
 
@@ -59,7 +58,7 @@ class Service:
     ports: list[Port]
     volumes: list[dict[str, Any]]
     health: dict[str, Any] | None
-    depends_on: dict[str, tuple[str, Mark]]
+    depends_on: dict[str, Wait]
     node: str
     replicas: int
     spread: bool
@@ -70,6 +69,7 @@ class Service:
     links: list[tuple[str, str]] = field(default_factory=list)
     task: bool = False
     awaited_to_end: bool = False
+    awaited_healthy: bool = False
 
     @property
     def texts(self) -> list[str]:
@@ -90,7 +90,6 @@ def read_service(
     deploy = service.part("deploy")
     replicas = _replicas(service, deploy)
     service.notes.count(limits.PROJECT_COPIES, replicas, service.path, service.node.mark)
-    links: list[tuple[str, str]] = []
     volumes, inside = read_mounts(service, sources, carried)
     execution = _execution(name, service, sources.project, carried, contents, environ)
     node, spread = _place(service)
@@ -104,13 +103,13 @@ def read_service(
         ports=read_ports(service, replicas),
         volumes=volumes,
         health=read_health(service),
-        depends_on=_depends_on(service, links),
+        depends_on=read_depends_on(service),
         node=node,
         replicas=replicas,
         spread=spread,
         updates=read_updates(deploy),
         aliases=_aliases(service),
-        links=links,
+        links=_links(service),
     )
     _note_sharing(service)
     if deploy is not None:
@@ -136,9 +135,7 @@ def _execution(
     image = _image(name, service, project)
     found: dict[str, Any] = {"type": "docker", "image": image}
     found |= read_build(service, image, carried, environ)
-    for key, ours in (("entrypoint", "entrypoint"), ("command", "cmd")):
-        if command := _command(service, key):
-            found[ours] = command
+    found |= read_process(service)
     if environment := read_environment(service, contents, environ):
         found["environment"] = environment
     for key, ours in (("working_dir", "working_directory"), ("user", "user")):
@@ -185,49 +182,9 @@ def _image(name: str, service: Part, project: str) -> str:
     return image
 
 
-def _command(service: Part, key: str) -> list[str]:
-    node = service.take(key)
-    if node is None:
-        return []
-    if isinstance(node, Scalar):
-        try:
-            return limits.shell_words(node.text)
-        except ValueError as fault:
-            service.notes.refuse(
-                service.at(key), node.mark, f"no command: {fault}", "close the quotes, or write a list"
-            )
-            return []
-    found = words(node)
-    if found is None:
-        service.notes.refuse(service.at(key), node.mark, "a command is a text or a list of words")
-    return found or []
-
-
-def _depends_on(service: Part, links: list[tuple[str, str]]) -> dict[str, tuple[str, Mark]]:
-    """Return the services for which this one waits, and add the names that it gives them to `links`."""
-    node = service.take("depends_on")
-    found: dict[str, tuple[str, Mark]] = {}
-    for row in service.scalars("links"):
-        other, _, name = row.text.partition(":")
-        found[other] = (STARTED, row.mark)
-        links.append((other, name or other))
-    if isinstance(node, Mapping):
-        for name, item in node.items.items():
-            condition = STARTED
-            if isinstance(item, Mapping):
-                part = Part(service.notes, f"{service.at('depends_on')}.{name}", item)
-                condition = part.text("condition") or STARTED
-                part.take("required")
-                if part.true("restart"):
-                    part.lost(
-                        "restart", "restarting with the other service: write `failure_recovery: rest_for_one`"
-                    )
-            if condition not in (HEALTHY, COMPLETED, STARTED):
-                service.lost("depends_on", f"the condition {condition[:40]!r} is none of compose's")
-                condition = STARTED
-            found[name] = (condition, node.mark_of(name))
-        return found
-    return found | {row.text: (STARTED, row.mark) for row in service.scalars("depends_on")}
+def _links(service: Part) -> list[tuple[str, str]]:
+    pairs = (text.partition(":") for text in service.texts("links"))
+    return [(other, name or other) for other, _, name in pairs]
 
 
 def _place(service: Part) -> tuple[str, bool]:

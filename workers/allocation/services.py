@@ -37,6 +37,7 @@ from deployments.allocation.services.lifecycle import (
     with_execution,
     working_on,
 )
+from deployments.allocation.services.order import stops_later
 from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
@@ -240,6 +241,8 @@ def _failed_to_start(allocation: Allocation, error: ExecutorError, end: End) -> 
 @about("allocation")
 def allocation_stop(allocation_id: str) -> None:
     """Stop the allocation if a stop is requested and no other worker has claimed it."""
+    if stops_later(allocation_id):
+        return  # the end of the other one wakes this worker again
     grace_s = _usual_grace_s(allocation_id)
     allocation = claim(allocation_id, now=timezone.now(), lease_s=NUMBERS.step_lease_s + grace_s)
     if allocation is None:

@@ -113,7 +113,7 @@ def resumed_at(health: Health, plan: Plan, *, now: float, name: str) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Unwaited:
-    """Allocations that run without being healthy, and on which no other depends, by name.
+    """Allocations that run without being healthy, and whose health no other waits for, by name.
 
     `kept` are those that their check never ends. A deployment does not wait for an unhealthy one of them.
     """

@@ -15,11 +15,12 @@ from deployments.allocation.rules import health
 from deployments.allocation.services.names import arrange_soon
 from deployments.allocation.services.recovery import group_goes_on
 from deployments.allocation.services.uptime import SETTLE
-from deployments.ensemble.model import KEEP, HealthcheckSpec
+from deployments.ensemble.model import KEEP, STARTED, HealthcheckSpec
 from deployments.models import DOCUMENTS, STOPPING, Allocation, Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.states import HealthState
 from deployments.services.timeline import announce, record
+from deployments.version.selectors import ensemble_in
 from node.wake import node_queue, wake
 
 FIELDS = (
@@ -76,20 +77,14 @@ def specs_of(allocation_ids: Iterable[str]) -> dict[str, HealthcheckSpec]:
 
 def unwaited(deployment: Deployment) -> health.Unwaited:
     """Return the deployment's allocations that hold back nothing although they are not healthy."""
-    rows = list(
-        deployment.allocations.order_by().values_list(
-            "name",
-            "status",
-            "health",
-            "spec__depends_on",
-            "spec__healthcheck",
-            "image_check",
-        )
+    rows = deployment.allocations.order_by().values_list(
+        "name", "status", "health", "spec__healthcheck", "image_check"
     )
-    needed = {name for row in rows for name in row[3] or ()}
+    specs = ensemble_in(deployment.version_id).allocations.values()
+    needed = {name for spec in specs for name in spec.depends_on if spec.wait_for.get(name) != STARTED}
     found = {
         name: (state, health.check_of(own, image))
-        for name, status, state, _, own, image in rows
+        for name, status, state, own, image in rows
         if name not in needed and status == Allocation.Status.RUNNING and state in health.UNREADY
     }
     kept = frozenset(name for name, (_, check) in found.items() if check and check.on_unhealthy == KEEP)

@@ -21,6 +21,7 @@ from capabilities.paging import under
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.health import check_of
 from deployments.allocation.services.health import first_health
+from deployments.allocation.services.order import stopping_after
 from deployments.allocation.services.recovery import (
     START,
     STOP,
@@ -92,7 +93,7 @@ def claim(allocation_id: str, *, now: datetime, lease_s: float) -> Allocation | 
     # Most allocations are not part of a group's restart, so the cheaper condition is tried first.
     token = take(unended.filter(due_alone(now)), now=now, lease_s=lease_s)
     if not token and row.filter(RESTARTING).exists():
-        token = take(unended.filter(due(now)), now=now, lease_s=lease_s)
+        token = take(unended.filter(due(row, now)), now=now, lease_s=lease_s)
     allocation = with_all(row).first() if token else None
     if allocation is not None:
         allocation.claim = token
@@ -272,6 +273,8 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
             release([allocation.pk])
             if allocation.awaited_to_end:
                 group_goes_on(allocation.deployment_id)
+        for key in stopping_after(allocation).values_list("pk", flat=True):
+            wake(STOP, key, queue=node_queue(allocation.node_id))
         announce(allocation.deployment, [allocation.node_id])
     return True
 
@@ -340,7 +343,8 @@ def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str,
 def unfinished_on(node_id: UUID) -> list[tuple[str, bool]]:
     """Return the allocations of a node that wait for a worker, each with whether it is to be stopped."""
     now = timezone.now()
-    rows = Allocation.objects.filter(due(now), unclaimed(now), node_id=node_id)
+    here = Allocation.objects.filter(node_id=node_id)
+    rows = here.filter(due(here, now), unclaimed(now))
     unended = rows.exclude(status__in=states.ALLOCATION_TERMINAL).order_by("created_at")
     return [(row.pk, row.stopping) for row in unended.only("desired", "desired_attempt", "attempt")]
 

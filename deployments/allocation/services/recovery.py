@@ -9,13 +9,14 @@ from datetime import datetime, timedelta
 from django.db.models import Exists, Max, OuterRef, Q, QuerySet
 
 from deployments.allocation.rules import recovery
+from deployments.allocation.services.order import conditions_met, unmet
 from deployments.allocation.services.uptime import ended_early
 from deployments.ensemble.model import Ensemble
 from deployments.models import RESTARTING, STOPPING, Allocation, AllocationAttempt, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.failures import explain
-from deployments.rules.states import Desired, HealthState
+from deployments.rules.states import Desired
 from deployments.services.stop import fail_ask
 from deployments.services.timeline import record
 from deployments.version.selectors import ensemble_in
@@ -66,20 +67,20 @@ def _open(allocation: Allocation) -> QuerySet[AllocationAttempt]:
     )
 
 
-def due(now: datetime) -> Q:
-    """Return the condition for allocations that a worker may prepare, start or stop now.
+def due(rows: QuerySet[Allocation], now: datetime) -> Q:
+    """Return the condition for those of the rows that a worker may prepare, start or stop now.
 
     A start is due when its pause is over. A group that restarts is stopped from its last level to its first, and none
     of it starts before all of it has stopped. Then each level waits for the one before, as at the first start: until
-    that is healthy if it has a check, or until it has completed if its dependents wait for its end. A worker that has
-    claimed a running allocation is about to note its end, so the levels above wait for that, too.
+    that is healthy if it has a check, or until it has completed if its dependents wait for its end. An allocation with
+    `wait_for` waits for its conditions in the place of the level before.
     """
     others = Allocation.objects.filter(deployment_id=OuterRef("deployment_id"))
     stopping = others.filter(RESTARTING, STOPPING).exclude(status__in=states.ALLOCATION_TERMINAL)
-    unready = Q(health=HealthState.STARTING) | Q(awaited_to_end=True) | Q(lease_until__gt=now)
-    awaited = (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
-    lower = others.filter(awaited, level__lt=OuterRef("level"))
-    start = _start_is_due(now) & Q(~Exists(stopping)) & Q(~Exists(lower))
+    turn = Q(~Exists(others.filter(unmet("", now), level__lt=OuterRef("level"))))
+    if met := conditions_met(rows, now):
+        turn = (turn & ~Q(pk__in=list(met))) | Q(pk__in=[key for key, holds in met.items() if holds])
+    start = _start_is_due(now) & Q(~Exists(stopping)) & turn
     stop = STOPPING & Q(~Exists(stopping.filter(level__gt=OuterRef("level"))))
     return due_alone(now) | start | stop
 

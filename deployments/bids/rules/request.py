@@ -11,12 +11,22 @@ from uuid import UUID
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
 from deployments.ensemble.effects import UNMOUNTED, unmounted
+from deployments.ensemble.graph import starts_sooner
 from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.machine import KVM, UEFI
+from deployments.ensemble.members.starting import MEMBERS as STARTING
 from deployments.ensemble.members.surroundings import PLATFORM
-from deployments.ensemble.model import IMAGE, KEEP, LIMIT, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
+from deployments.ensemble.model import (
+    IMAGE,
+    KEEP,
+    LIMIT,
+    AllocationSpec,
+    Ensemble,
+    NodeSpec,
+    ResourceSpec,
+)
 from deployments.ensemble.secrets import secrets_of
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
@@ -46,6 +56,7 @@ BUILDS = "builds"
 RESULTS = "results"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
+WAIT_FOR = "wait_for"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
 LATER_FEATURES: Final = MappingProxyType(
@@ -69,6 +80,7 @@ LATER_FEATURES: Final = MappingProxyType(
         "0.2.0",
     )
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
+    | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
 )
 
 
@@ -304,7 +316,11 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
         yield PORT_ADDRESS
     if len([port for port in spec.ports if port.public]) > len({port.public for port in spec.ports} - {0}):
         yield PORT_PROTOCOLS
-    for item in allocations:
+    specs = {item.name: item for item in allocations}
+    for item in specs.values():
+        yield from STARTING.keys() & item.execution.params.keys()
+        if starts_sooner(item, specs):
+            yield WAIT_FOR
         yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI, DEPLOYMENT_NETWORK} & item.execution.params.keys()
         if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
             yield CONTAINER_OPTIONS

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from datetime import datetime
 
 from deployments.engine.facts import Facts
@@ -80,7 +80,10 @@ def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def start(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Start the instances of this site level by level. Dependencies are on one node, so each site orders its own."""
+    """Start the instances of this site level by level. Dependencies are on one node, so each site orders its own.
+
+    An instance with `wait_for` waits only for its own dependencies.
+    """
     own = [one for one in facts.live if not one.site and one.desired is Desired.RUN]
     if all(one.begun for one in own) or facts.predecessors or committing(facts):
         return
@@ -91,20 +94,25 @@ def start(facts: Facts, now: datetime) -> Iterator[Action]:
         yield from (WriteOff(why, instances, Cause.DEPENDENCY_FAILED) for why, instances in doomed.items())
         return
     unready = [one for one in own if one.current and not one.ready and one.name not in facts.unwaited.names]
-    coming = (one for one in facts.live if one.new and not facts.serving(one.name))
-    awaited = {one.name for one in (*unready, *coming)}
+    coming = {one.name for one in facts.live if one.new and not facts.serving(one.name)}
+    awaited = {one.name: one for one in unready}
+
+    def waits(one: Instance) -> bool:
+        conditions = _conditions(facts, one)
+        return (one.level > level and not conditions) or any(
+            name in coming or (name in awaited and not awaited[name].meets(conditions.get(name)))
+            for name in _dependencies(facts, one)
+        )
+
     # A provider may be told to run an instance that replaces one which is still stopping.
     leaving = {one.name for one in facts.live if one.retired}
     # After the launch, what runs beside an instance has nothing to do with its level.
     level = min(one.level for one in (*unready, *unbegun)) if facts.launching else math.inf
     if able := tuple(
-        one
-        for one in unbegun
-        if one.level <= level
-        and leaving.isdisjoint((one.name, *one.in_way))
-        and awaited.isdisjoint(_dependencies(facts, one))
+        one for one in unbegun if leaving.isdisjoint((one.name, *one.in_way)) and not waits(one)
     ):
-        yield Start("what they depend on is ready" if level else "they depend on nothing", able)
+        depend = level or any(one.level for one in able)
+        yield Start("what they depend on is ready" if depend else "they depend on nothing", able)
 
 
 def committing(facts: Facts) -> bool:
@@ -121,12 +129,17 @@ def _dependencies(facts: Facts, instance: Instance) -> tuple[str, ...]:
     return wanted.spec.depends_on if wanted else ()
 
 
+def _conditions(facts: Facts, instance: Instance) -> Mapping[str, str]:
+    wanted = facts.version.get(instance.name)
+    return wanted.spec.wait_for if wanted else {}
+
+
 def _failed_before(facts: Facts, instance: Instance) -> str:
     """Return which dependency, placed together with an instance, will never be ready; "" if none."""
     for name in _dependencies(facts, instance):
         one = facts.current.get(name)
         if one is None or one.round != instance.round or one.active:
             continue
-        if one.status is AllocationStatus.FAILED or not one.ready:
+        if one.status is AllocationStatus.FAILED or not one.meets(_conditions(facts, instance).get(name)):
             return f"it depends on {one}, which has {'failed' if one.ready else 'not completed'}"
     return ""

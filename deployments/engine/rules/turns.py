@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts
 from deployments.engine.subjects import Instance
-from deployments.ensemble.model import CONTINUE, AllocationType
+from deployments.ensemble.model import CONTINUE, AllocationSpec, AllocationType
 from deployments.rules.failures import CRASHES
 from deployments.rules.states import AllocationStatus, Desired, HealthState, TransferState
 
@@ -32,7 +32,7 @@ def due(facts: Facts, now: datetime) -> list[Instance]:
     # A copy that does not work goes first, or one more would be down.
     for one in sorted(new, key=lambda one: facts.current.get(one.name, one).up):
         spec, before = facts.version[one.name].spec, facts.current.get(one.name, one)
-        if before.retired or not unsettled.isdisjoint(spec.depends_on):
+        if before.retired or not unsettled.isdisjoint(_awaited(facts, spec)):
             continue
         if before is not one:
             if before.active and 0 < facts.policy(one.name).parallelism <= busy[spec.service]:
@@ -70,11 +70,21 @@ def _unsettled(facts: Facts) -> set[str]:
         )
 
     found = {name for name in facts.version if not settled(name)}
-    while more := {
-        name for name, one in facts.version.items() if name not in found and found & set(one.spec.depends_on)
-    }:
+    awaited = {name: _awaited(facts, one.spec) for name, one in facts.version.items()}
+    while more := {name for name, others in awaited.items() if name not in found and found & others}:
         found |= more
     return found
+
+
+def _awaited(facts: Facts, spec: AllocationSpec) -> set[str]:
+    """Return the dependencies that have to be settled before the turn of an allocation.
+
+    One whose successor meets the condition without being ready is left out: it may need this allocation to get ready.
+    """
+    if not spec.wait_for:
+        return set(spec.depends_on)
+    early = (one for one in facts.on_trial if one.status is AllocationStatus.RUNNING and not one.ready)
+    return set(spec.depends_on) - {one.name for one in early if one.meets(spec.wait_for.get(one.name))}
 
 
 def gap(facts: Facts, new: Instance) -> str:

@@ -11,7 +11,13 @@ from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.members.healthcheck import SCHEMA as HEALTHCHECK
 from deployments.ensemble.members.healthcheck import read_healthcheck
 from deployments.ensemble.members.lifetime import SCHEMA as RESTART
-from deployments.ensemble.members.lifetime import read_max_runtime, read_ready_when, read_restart, read_retry
+from deployments.ensemble.members.lifetime import (
+    read_max_runtime,
+    read_ready_when,
+    read_restart,
+    read_retry,
+    read_wait_for,
+)
 from deployments.ensemble.members.resources import SCHEMA as RESOURCES
 from deployments.ensemble.members.resources import read_resources
 from deployments.ensemble.members.updates import ROLLBACK, UPDATE, read_update
@@ -20,6 +26,7 @@ from deployments.ensemble.members.volumes import read_volumes
 from deployments.ensemble.model import (
     ALLOCATION_RECOVERIES,
     ALLOCATION_TYPES,
+    CONDITIONS,
     EXECUTORS,
     READY_WHEN,
     STARTED,
@@ -60,6 +67,10 @@ MEMBERS: fragments.Schema = {
     "healthcheck": HEALTHCHECK,
     "failure_recovery": fragments.one_of(ALLOCATION_RECOVERIES, "what a failure does", "stay_down"),
     "depends_on": fragments.items(fragments.TEXT, "allocations on the same node that start before"),
+    "wait_for": fragments.named(
+        fragments.one_of(CONDITIONS, "what it waits for in that allocation"),
+        "allocations on the same node that start before and stop after it, each with a condition",
+    ),
     "ready_when": fragments.one_of(
         READY_WHEN, "task: what depends on it waits for its start or its end", STARTED
     ),
@@ -134,6 +145,7 @@ def read_allocation(
         healthcheck=read_healthcheck(top, name=name, dns_name=dns_name, executor=executor),
         failure_recovery=top.choice("failure_recovery", ALLOCATION_RECOVERIES, _recovery(execution)),
         depends_on=top.texts("depends_on", single="write `depends_on: [NAME]`"),
+        wait_for=read_wait_for(top),
         provision=_provision(top, roots),
         keys=_keys(top, roots, executor),
         restart=read_restart(top),
@@ -149,9 +161,10 @@ def read_allocation(
         revision=top.text("revision"),
     )
     # The network of another allocation exists only once that runs.
-    if spec.network_of and spec.network_of not in spec.depends_on:
-        spec = replace(spec, depends_on=(*spec.depends_on, spec.network_of))
-    return spec
+    implied = dict.fromkeys([*spec.wait_for, *filter(None, [spec.network_of])])
+    for other in spec.depends_on:
+        implied.pop(other, None)
+    return replace(spec, depends_on=(*spec.depends_on, *implied)) if implied else spec
 
 
 def _copy_of(top: Fields) -> str:

@@ -15,6 +15,8 @@ from deployments.ensemble.members.fields import Fields, Shape, fields, text_of
 from deployments.ensemble.members.machine import FIRECRACKER, read_firecracker, read_machine
 from deployments.ensemble.members.machine import MEMBERS as MACHINE
 from deployments.ensemble.members.machine import SHAPE as MACHINE_SHAPE
+from deployments.ensemble.members.starting import MEMBERS as STARTING
+from deployments.ensemble.members.starting import read_starting
 from deployments.ensemble.model import EXECUTORS, SHARED_NETWORK, Execution
 from deployments.ensemble.names import ENVIRONMENT, MAX_IMAGE, SECRET, VARIABLE, is_image
 from deployments.ensemble.problems import join
@@ -103,6 +105,7 @@ MEMBERS = (
     | _ALLOWED
     | BUILDS
     | OPTIONS
+    | STARTING
     | _CONTAINERD
     | _FIRECRACKER
     | MACHINE
@@ -112,7 +115,7 @@ SCHEMA = fragments.members(MEMBERS, "how it is started", "type")
 SHAPES = {
     "docker": Shape(
         "docker execution",
-        (_TYPE | _IMAGE | _COMMAND | _CONTAINER | _DOCKER | _ALLOWED | BUILDS | OPTIONS).keys(),
+        (_TYPE | _IMAGE | _COMMAND | _CONTAINER | _DOCKER | _ALLOWED | BUILDS | OPTIONS | STARTING).keys(),
         hints=_MEANT,
         unknown=_PASSED,
     ),
@@ -214,7 +217,7 @@ def _docker(execution: Fields) -> dict[str, Any]:
         # Other values than `host` ask for nothing, and stay for the executor.
         if text := execution.text(key):
             params[key] = text
-    return params | read_options(execution)
+    return params | read_options(execution) | read_starting(execution)
 
 
 def _login(login: Fields) -> dict[str, Any]:

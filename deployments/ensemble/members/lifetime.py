@@ -5,7 +5,7 @@ from __future__ import annotations
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble import fragments
 from deployments.ensemble.members.fields import Fields, Shape, read_duration
-from deployments.ensemble.model import COMPLETED, READY_WHEN, STARTED, AllocationType, RestartSpec
+from deployments.ensemble.model import COMPLETED, CONDITIONS, READY_WHEN, STARTED, AllocationType, RestartSpec
 
 MEMBERS: fragments.Schema = {
     "max": fragments.COUNT | {"description": "restarts within the time; one more escalates"},
@@ -51,6 +51,16 @@ def read_retry(top: Fields, kind: str) -> int:
     if retry and kind == AllocationType.SERVICE:
         top.error("retry", "a service is not retried", "retry is for tasks; write `restart: {max: ..}`")
     return retry
+
+
+def read_wait_for(top: Fields) -> dict[str, str]:
+    """Return the allocations that this one waits for, each with its condition."""
+    names = [name for name, _, _ in top.names("wait_for")]
+    listed = top.child("wait_for", Shape("wait_for", frozenset(names))) if names else None
+    if listed is None:
+        return {}
+    hint = f"one of: {', '.join(CONDITIONS)}"
+    return {name: listed.choice(name, CONDITIONS, STARTED, required=hint) for name in names}
 
 
 def read_ready_when(top: Fields, kind: str) -> str:

@@ -55,7 +55,6 @@ MEMBERS = {
     "way-out": ("networks", "network_mode"),
 }
 NOT_YET = {
-    "exposed",  # order
     #
     "mount",  # mounts
 }

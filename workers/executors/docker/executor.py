@@ -17,6 +17,7 @@ from docker.errors import APIError, NotFound
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.names import Layout
+from deployments.ensemble.members.starting import TTY
 from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -393,8 +394,11 @@ class DockerExecutor(Defaults):
         )
 
     def _record(self, request: ExecutionRequest, container: str) -> None:
-        """Record the output of a task, because a person may need every byte of it and without delay."""
-        if request.type == AllocationType.TASK:
+        """Record the output of a task, because a person may need every byte of it and without delay.
+
+        A recording needs the engine's frames, which a terminal does not have.
+        """
+        if request.type == AllocationType.TASK and not request.params.get(TTY):
             folder = self._recording(request.execution_id).folder
             attach(self._engine, container, folder, request.covers)
 
@@ -429,7 +433,9 @@ class DockerExecutor(Defaults):
 
         The container's first process is an init, so the engine sees the failure of a bad command as a normal exit.
         """
-        tail = b"".join(self.logs(execution_id, stream="stderr", tail=1))
+        config = (self._document(execution_id) or {}).get("Config") or {}
+        stream = "stdout" if config.get("Tty") else "stderr"
+        tail = b"".join(self.logs(execution_id, stream=stream, tail=1))
         if not tail.startswith(b"[FATAL tini"):
             return None
         text = tail.decode(errors="replace").partition("]")[2].strip()

@@ -6,10 +6,12 @@ byte that is not UTF-8 by U+FFFD.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from itertools import chain
 from typing import Any
 
 from docker.errors import NotFound
@@ -26,6 +28,7 @@ WIDEN = 4
 WHOLE_SECONDS = 19  # 2026-01-31T12:00:00
 TENTHS = WHOLE_SECONDS + 2
 Entries = list[tuple[int, bytes]]
+_STAMP = re.compile(rb"[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]{8,18}(?:Z|[+-][0-9:]{5}) ")
 
 
 def read(
@@ -226,6 +229,25 @@ def _unix_time(stamp: bytes) -> str:
     return f"{int(moment.timestamp())}.{fraction or 0}"
 
 
+def entries_of(chunks: Iterable[bytes]) -> Iterator[Entries]:
+    """Yield the entries of a log with times. The log of a terminal has no frames, so it begins with a time."""
+    rest = filter(None, chunks)
+    first = next(rest, b"")
+    yield from (_unframed if first[:1].isdigit() else framed)(chain([first], rest))
+
+
+def _unframed(chunks: Iterable[bytes]) -> Iterator[Entries]:
+    """Yield the lines of a terminal as stdout. Each part of a long line begins a chunk, and has a time of its own."""
+    begun = b""
+    for chunk in chunks:
+        found = [begun] if begun and _STAMP.match(chunk) else []
+        *lines, begun = (chunk if found else begun + chunk).split(b"\n")
+        if found := [*found, *(line + b"\n" for line in lines)]:
+            yield [(1, line) for line in found]
+    if begun:
+        yield [(1, begun)]
+
+
 def _opened(
     engine: Engine, container: str, params: dict[str, str], stopped: Callable[[], bool]
 ) -> Iterator[Entries]:
@@ -240,5 +262,5 @@ def _opened(
         except NotFound as error:
             raise ExecutorError(Cause.GONE, "the container is gone, and its log with it") from error
         # Each line of the log is a chunk of the response.
-        for arrived in gathered(response, framed(response.iter_content(CHUNK_BYTES)), stopped):
+        for arrived in gathered(response, entries_of(response.iter_content(CHUNK_BYTES)), stopped):
             yield [entry for entries in arrived for entry in entries]

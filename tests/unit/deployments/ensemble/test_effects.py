@@ -49,6 +49,7 @@ ACTED_ON = {
     "allocations.*.healthcheck": ("deployments/allocation/services/health.py", "healthcheck"),
     "allocations.*.failure_recovery": ("deployments/allocation/rules/recovery.py", "failure_recovery"),
     "allocations.*.depends_on": ("deployments/ensemble/graph.py", "depends_on"),
+    "allocations.*.wait_for": ("deployments/engine/rules/starting.py", "spec.wait_for"),
     "allocations.*.ready_when": ("deployments/placement/services/commit.py", "ready_when"),
     "keys": ("deployments/ensemble/members/allocations.py", "roots.keys"),
     "allocations.*.keys": ("workers/secret/fetching.py", "workload.keys"),

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from deployments.ensemble.members.container import BUNDLE, MODIFIED, URL
+from deployments.ensemble.members.starting import IMAGE_ENTRYPOINT, TTY
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import VARIABLE
 from deployments.formats.archives import dated, opened
@@ -231,7 +232,8 @@ def container(
     if entrypoint is not None:
         document |= {"Entrypoint": list(entrypoint), "Cmd": []}
     else:
-        if params.get("entrypoint"):
+        # The engine takes the image's entrypoint only if the member is missing.
+        if params.get("entrypoint") or params.get(IMAGE_ENTRYPOINT) is False:
             document["Entrypoint"] = texts(params, "entrypoint")
         if params.get("cmd"):
             document["Cmd"] = texts(params, "cmd")
@@ -241,6 +243,8 @@ def container(
         document["User"] = str(params["user"])
     if params.get("stop_signal"):
         document["StopSignal"] = str(params["stop_signal"])
+    if params.get(TTY):
+        document["Tty"] = True
     if params.get("domainname"):
         document["Domainname"] = str(params["domainname"])
     if params.get("stdin_open") or params.get("stdin_once"):
@@ -284,8 +288,9 @@ def command_line(params: Mapping[str, Any], image: Mapping[str, Any]) -> list[st
     command = texts(params, "cmd")
     if not entrypoint:
         command = command or [str(word) for word in image.get("Cmd") or ()]
-        entrypoint = [str(word) for word in image.get("Entrypoint") or ()]
-    return entrypoint + command
+        if params.get(IMAGE_ENTRYPOINT, True):
+            entrypoint = [str(word) for word in image.get("Entrypoint") or ()]
+    return command if entrypoint == [""] else entrypoint + command
 
 
 def oom_score(reserved: int, most: int, total: int) -> int:
