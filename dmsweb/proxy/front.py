@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections.abc import MutableMapping
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs, urlencode
@@ -25,6 +26,7 @@ from dmsweb.api.limits import Application
 from dmsweb.proxy.domains import DOMAINS
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
 from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
+from dmsweb.proxy.rules import calls
 from dmsweb.proxy.rules.headers import SAFE, Headers, cookie, from_elsewhere, to_service
 from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
 from dmsweb.proxy.websocket import carry
@@ -60,13 +62,19 @@ class Services:
         name = None
         if scope["type"] in ("http", "websocket"):
             host = next((value for key, value in scope["headers"] if key == b"host"), b"").decode("latin-1")
-            name = service_named(host, settings.DMS_APPS_DOMAIN, settings.ALLOWED_HOSTS)
-            if name is None and split(host)[0] not in settings.ALLOWED_HOSTS:
-                name = await DOMAINS.name_at(host)
+            name = await _name_at(host)
         if name is None:
             await self._application(scope, receive, send)
             return
         await Request(name, host, scope, receive, send).answer()
+
+
+async def _name_at(host: str) -> str | None:
+    """Return the name of the web address that has this host; None for any other host."""
+    name = service_named(host, settings.DMS_APPS_DOMAIN, settings.ALLOWED_HOSTS)
+    if name is None and split(host)[0] not in settings.ALLOWED_HOSTS:
+        return await DOMAINS.name_at(host)
+    return name
 
 
 class Request:
@@ -78,6 +86,9 @@ class Request:
         self.socket = scope["type"] == "websocket"
         self.secure = scope.get("scheme") in ("https", "wss")
         self.scheme = "https" if self.secure else "http"
+        self.method: str = "GET" if self.socket else scope["method"]
+        # Whether a page of another service of the same deployment causes it.
+        self.called = False
 
     async def answer(self) -> None:
         """Pass the request on to the service, or say why not."""
@@ -96,10 +107,17 @@ class Request:
             await self._refuse(503 if fault.code == UPDATING else 502, fault.code, fault.detail)
 
     async def _pass_on(self) -> None:
-        method = "GET" if self.socket else self.scope["method"]
-        key = Key(self.name, cookie(self.headers, cookie_name(self.secure)))
+        self.called = await self._from_its_deployment()
+        if self.called and calls.is_preflight(self.headers, self.method) and not await self._public():
+            # Anybody can send a preflight, so it must not reach a private service.
+            await self._respond(HTTPStatus.OK, calls.preflight_allowed(self.headers), b"")
+            return
+        kinds = ("visit", "call") if self.called else ("visit",)
+        cookies = (cookie(self.headers, cookie_name(self.secure, kind)) for kind in kinds)
+        key = Key(self.name, next(filter(None, cookies), ""))
         target = await GATE.admit(key)
-        if not target.public and from_elsewhere(self.headers, method, f"{self.scheme}://{self.host}"):
+        trusted = target.public or self.called
+        if not trusted and from_elsewhere(self.headers, self.method, f"{self.scheme}://{self.host}"):
             text = "A page of another address tried to use this service. Open the service itself instead."
             raise Refusal("from_elsewhere", text, status=403)
         client = self.scope.get("client") or ("", 0)
@@ -117,14 +135,26 @@ class Request:
             moved = "headers" in message and way.copy and way.copy.name != way.preferred
             if moved and way.copy and (early or way.copy.name != target.service or len(way.route.copies) > 1):
                 message["headers"] = [*message["headers"], self._cookie("copy", way.copy.name)]
+            if "headers" in message and self.called and not target.public:
+                message["headers"] = calls.despite_the_cookie(self.headers, message["headers"])
             await self.send(message)
 
         with await CONNECTIONS.aheld(target.holder(client[0])):
             await work(way, self.scope, headers, self.receive, send, GATE.watched(key))
 
+    async def _from_its_deployment(self) -> bool:
+        host = calls.calling_host(self.headers, self.method, self.scheme, self.host)
+        caller = await _name_at(host) if host else None
+        return caller is not None and await GATE.together(self.name, caller)
+
+    async def _public(self) -> bool:
+        with suppress(NotEntered):
+            return (await GATE.admit(Key(self.name, ""))).public
+        return False
+
     def _cookie(self, kind: str, value: str) -> tuple[bytes, bytes]:
-        more = "; Secure" if self.secure else ""
-        text = f"{cookie_name(self.secure, kind)}={value}; Path=/; HttpOnly; SameSite=Lax{more}"
+        sent = "None; Secure" if kind == "call" else "Lax; Secure" if self.secure else "Lax"
+        text = f"{cookie_name(self.secure, kind)}={value}; Path=/; HttpOnly; SameSite={sent}"
         return b"set-cookie", text.encode()
 
     async def _own(self) -> None:
@@ -138,7 +168,11 @@ class Request:
         else:
             made = await database_sync_to_async(visit_enter)(self.name, asked.get("ticket", [""])[0])
         to = location(f"{self.scheme}://{self.host}", asked.get("path", ["/"])[0])
-        await self._redirect(to, HTTPStatus.SEE_OTHER, self._cookie("visit", made))
+        # For browsers, two names below localhost or in two domains are two sites, between which they send no `Lax`
+        # cookie. They do send `call`, which counts only for pages of the same deployment. Browsers write
+        # `Sec-Fetch-Site` exactly where they accept such a cookie.
+        kinds = ("visit", "call") if b"sec-fetch-site" in dict(self.headers) else ("visit",)
+        await self._redirect(to, HTTPStatus.SEE_OTHER, *(self._cookie(kind, made) for kind in kinds))
 
     async def _check_link(self, secret: str) -> None:
         """Refuse a link that does not count any more."""
@@ -157,7 +191,12 @@ class Request:
             b"text/html" in given.get(b"accept", b"") and not self.socket and self.scope["method"] in SAFE
         )
         if not person or given.get(b"sec-fetch-dest", b"document") != b"document":
-            await self._refuse(401, "not_entered", "You are not logged in, or your login has ended.")
+            text = "You are not logged in, or your login has ended."
+            if self.called:
+                text = (
+                    f"Open {self.scheme}://{self.host}/ once in this browser, and call it with credentials."
+                )
+            await self._refuse(401, "not_entered", text)
             return
         asked = {"path": self._path()}
         if service_named(self.host, settings.DMS_APPS_DOMAIN, ()) is None:
@@ -211,5 +250,7 @@ class Request:
         length = [(b"content-length", str(len(body)).encode()), (b"cache-control", b"no-store")]
         if status == HTTPStatus.SERVICE_UNAVAILABLE:
             headers = [*headers, RETRY_AFTER]
+        if self.called:
+            headers = [*headers, *calls.readable(self.headers)]
         await self.send({"type": f"{kind}.start", "status": int(status), "headers": [*headers, *length]})
         await self.send({"type": f"{kind}.body", "body": body})

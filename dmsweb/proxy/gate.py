@@ -78,11 +78,12 @@ class Key:
 
 @dataclass(slots=True)
 class Kept:
-    """The result of a check, and the accounts that it depends on."""
+    """The result of a check, and the accounts that it depends on. `deployment` is the one at the address, if any."""
 
     result: Target | Exception
     users: tuple[int, ...]
     until: float
+    deployment: str = ""
 
 
 @dataclass(slots=True)
@@ -98,12 +99,19 @@ class Gate:
 
     async def admit(self, key: Key) -> Target:
         """Return where a request goes. Raises NotEntered, or Refusal with the reason why there is no way."""
-        kept = self._kept.get(key)
-        if kept is None or kept.until < time.monotonic():
-            kept = await self._look(key)
+        kept = await self._known(key)
         if isinstance(kept.result, Exception):
             raise kept.result
         return kept.result
+
+    async def together(self, name: str, other: str) -> bool:
+        """Say whether two web addresses lead to the same deployment."""
+        first, second = [(await self._known(Key(one, ""))).deployment for one in (name, other)]
+        return bool(first) and first == second
+
+    async def _known(self, key: Key) -> Kept:
+        kept = self._kept.get(key)
+        return await self._look(key) if kept is None or kept.until < time.monotonic() else kept
 
     async def _look(self, key: Key) -> Kept:
         """Check once for all requests that wait for the same result."""
@@ -163,6 +171,7 @@ class Gate:
 
 def _checked(key: Key) -> Kept:
     people: list[Identity] = []
+    allocation = None
     try:
         address = addresses().filter(name=key.name).first()
         if address is None:
@@ -204,6 +213,7 @@ def _checked(key: Key) -> Kept:
         result,
         tuple({one.user_id for one in people if one.user_id}),
         time.monotonic() + NUMBERS.visit_recheck_s,
+        allocation.deployment_id if allocation else "",
     )
 
 
@@ -211,5 +221,5 @@ GATE = Gate()
 
 
 def cookie_name(secure: bool, kind: str = "visit") -> str:
-    """Return the name of the cookie of a `visit`, or of its `copy`. With `__Host-`, no other host can set it."""
+    """Return the name of the cookie `visit`, `call` or `copy`. With `__Host-`, no other host can set it."""
     return f"__Host-dms_{kind}" if secure else f"dms_{kind}_{settings.DMS_PORT}"

@@ -110,9 +110,7 @@ def test_a_hostile_service_gets_nothing(window: Visitor) -> None:
         # It neither changed nor deleted the site's cookies: the person is logged in, and the forms work.
         after = {one["name"]: one["value"] for one in window.context.cookies(home)}
         # Those of the visit and of the chosen copy belong to the service's host.
-        own = {
-            name: one["value"] for name, one in before.items() if "visit" not in name and "copy" not in name
-        }
+        own = {name: one["value"] for name, one in before.items() if "session" in name or "csrf" in name}
         assert own and {name: after.get(name) for name in own} == own
         assert len(site.read("/deployments/")["items"]) == 2
         window.page.goto(f"{home}/account/tokens/")

@@ -17,7 +17,7 @@ FORWARDED = frozenset(
 # `Clear-Site-Data` deletes the cookies of the whole domain, also the site's. `Alt-Svc` would lead past the site.
 NOT_FROM_SERVICES = frozenset((b"clear-site-data", b"alt-svc", b"date"))
 # The site's cookies. On one machine, browsers send them to all ports, and so to the services of other sites.
-OWN_COOKIE = re.compile(rb"(?:__Host-)?dms_(?:session|csrf|visit|copy)(?:_\d+)?")
+OWN_COOKIE = re.compile(rb"(?:__Host-)?dms_(?:session|csrf|visit|call|copy)(?:_\d+)?")
 DOMAIN = re.compile(rb";\s*domain\s*=[^;]*", re.IGNORECASE)
 NO_BODY = frozenset((204, 304))
 SAFE = frozenset(("GET", "HEAD"))
