@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from ipaddress import IPv4Network
 
+from deployments.ensemble import limits
 from deployments.ensemble.binding import Listeners
 from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
+from deployments.ensemble.members.networks import IN_NETWORKS, Network, attachments_of
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.standby import data_warning, standby_name
@@ -47,6 +50,7 @@ def check(ensemble: Ensemble, top: Fields) -> None:
             _standbys(ensemble, name, node, report, places)
     _dependencies(ensemble, node_of, report, places)
     _networks(ensemble, report, places)
+    _separate_networks(ensemble, report, places)
     _restarts(ensemble, report, places)
     _machines(ensemble, report, places)
 
@@ -135,6 +139,9 @@ def _ports(ensemble: Ensemble, name: str, node: NodeSpec, report: Report, places
                 f"allocation {port.allocation} has no network of its own, and so no port",
                 f"write `allocation: {spec.network_of}`" if spec.network_of else "leave the port out",
             )
+        elif spec is not None and attachments_of(spec.execution.params)[0].network.internal:
+            said = f"all networks of allocation {port.allocation} are internal, so no public port reaches it"
+            report.error(path, mark, said, "add a network that is not internal, or leave the port out")
         first = listeners.add(port.public, port.protocol, port.address, index)
         if first != index and not _one_front(ensemble, port, node.ports[first]):
             report.error(
@@ -186,6 +193,45 @@ def _networks(ensemble: Ensemble, report: Report, places: Places) -> None:
                 f"{other.name} has no network to share: it {what}",
                 f"write `network_mode: service:{other.network_of or 'NAME'}`",
             )
+
+
+def _separate_networks(ensemble: Ensemble, report: Report, places: Places) -> None:
+    """Report allocations that disagree about a network, and subnets or fixed addresses that are there twice."""
+    first: dict[str, tuple[Network, str]] = {}
+    holders: dict[str, str] = {}
+    for name, spec in ensemble.allocations.items():
+
+        def error(message: str, hint: str, name: str = name) -> None:
+            path = join(join(join("allocations", name), "execution"), IN_NETWORKS)
+            report.error(path, places.mark("allocations", name, "execution", IN_NETWORKS), message, hint)
+
+        if spec.executor not in ("docker", "vm") or spec.execution.params.get("network_mode"):
+            continue
+        for place in attachments_of(spec.execution.params):
+            network = place.network
+            if network.name not in first and len(first) == limits.NETWORKS.most:
+                error(limits.NETWORKS.exceeded, "join some of them, or split the ensemble")
+                return
+            known, by = first.setdefault(network.name, (network, name))
+            if known != network:
+                error(
+                    f"{by} has other settings for the network {network.name}", "give all its members the same"
+                )
+            elif by == name and (other := _overlapped(network, [one for one, _ in first.values()])):
+                error(f"the subnets of {network.name} and {other.name} overlap", "give each network its own")
+            elif place.address and spec.replicas > 1:
+                error(
+                    f"only one copy of {name} can have the address {place.address}", "leave the address out"
+                )
+            elif place.address and (holder := holders.setdefault(place.address, name)) != name:
+                error(f"{holder} has the address {place.address}, too", "give each its own")
+
+
+def _overlapped(network: Network, others: list[Network]) -> Network | None:
+    chosen = (one for one in others if network.subnet and one.subnet and one != network)
+    return next(
+        (one for one in chosen if IPv4Network(one.subnet).overlaps(IPv4Network(network.subnet))), None
+    )
 
 
 def _machines(ensemble: Ensemble, report: Report, places: Places) -> None:

@@ -25,6 +25,8 @@ class Limit:
 
 
 COMMAND: Final = Limit(131_072, "characters in a command that is written as one text")
+# An engine has addresses for only so many networks, and makes one at a time.
+NETWORKS: Final = Limit(16, "networks in a deployment")
 PLACEHOLDER_ROUNDS: Final = Limit(16, "levels of placeholders in placeholders")
 
 PROJECT_VALUES: Final = Limit(200_000, "values in a compose project with all that it repeats")

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.members.container import EXPOSE, FILES, KEEP, MODIFIED, UNNAMED
+from deployments.ensemble.members.networks import attachments_of
 from deployments.ensemble.model import (
     HOST_NETWORK,
     START_FIRST,
@@ -59,6 +60,9 @@ class Wanted:
             "its order is stop-first": order == STOP_FIRST,
             "it shares a network with another service": self.shared,
             "only one instance can have its MAC address": bool(params.get("mac_address")),
+            "only one instance can have its fixed address": any(
+                one.address for one in attachments_of(params)
+            ),
             "it uses the machine's network": params.get("network_mode") == HOST_NETWORK,
             "only one instance can hold its public port": self.public and not spec.fronted,
         }

@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
+from deployments.ensemble.members.networks import IN_NETWORKS, OWN
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, NodeSpec
 from deployments.ensemble.secrets import VARIABLES
 from deployments.ensemble.text.placeholders import SECRET, unescape
@@ -65,10 +66,12 @@ def needed_by(ensemble: Ensemble, spec: AllocationSpec) -> dict[str, set[str | N
 
 
 def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: str, peer: str) -> Ensemble:
-    """Return the ensemble of a one-off in the network of the deployment `of`, on the node `peer`. Both may be empty."""
+    """Return the ensemble of a one-off in the networks of the deployment `of`, on the node `peer`. Each may be ""."""
     name = f"{spec.service[:_NAME_LENGTH]}-run"
     params = {key: value for key, value in spec.execution.params.items() if key not in _LEFT_OUT}
     params |= _variables(params, command.environment)
+    if networks := params.get(IN_NETWORKS):
+        params[IN_NETWORKS] = [{key: one[key] for key in one if key not in OWN} for one in networks]
     if command.entrypoint:
         params |= {"entrypoint": list(command.entrypoint), "cmd": []}
     if command.words:

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
 from itertools import accumulate
-from typing import Any
 
 from capabilities.rules.numbers import NUMBERS, Numbers
 from capabilities.rules.product import DMS
@@ -20,6 +19,7 @@ from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
 from deployments.translate.emit import header, least_bytes, lines
+from deployments.translate.network.joined import Networks, join_networks
 from deployments.translate.notes import (
     LEFT_OUT,
     Files,
@@ -38,8 +38,6 @@ from deployments.translate.storage.files import Beside, Carried
 from deployments.translate.storage.mounts import Sources, own_prefix, with_volumes_from
 
 ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
-# These say how others find a network, or what the ensemble's has anyway.
-NETWORK_SILENT = frozenset({"attachable", "enable_ipv4", "labels", "name"})
 HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
 OF_SERVICE = "service:"
@@ -138,7 +136,6 @@ def _translated(
     sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
-    _networks(top)
     services = _services(top, sources, carried, contents, variables, profiles)
     top.rest(silent=ROOT_SILENT, known=members.ROOT)
     if notes.errors:
@@ -231,14 +228,18 @@ def _services(
     whole = {
         name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
     }
+    networks = Networks(top, whole)
     found, size = [], 0
     for name, node in whole.items():
         path, mark = join("services", name), section.mark_of(name)
         if name not in wanted:
             notes.lost(path, mark, "its profile is not chosen: the service is left out", LEFT_OUT)
             continue
-        service = read_service(name, Part(notes, path, node), sources, carried, contents, variables)
+        part = Part(notes, path, node)
+        places = networks.read(part)
+        service = read_service(name, part, sources, carried, contents, variables)
         service.mark, service.depends_on = mark, before[name] | service.depends_on
+        join_networks(part, service, places)
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
         size += max(1, service.replicas) * least_bytes(repeated)
         if size > NUMBERS.ensemble_max_bytes:
@@ -282,15 +283,3 @@ def _texts(node: Tree | None) -> set[str]:
     if isinstance(node, Scalar):
         return {node.text} if node.value is not None else set()
     return {item.text for item in node.items if isinstance(item, Scalar)} if node is not None else set()
-
-
-def _networks(top: Part) -> None:
-    networks = top.part("networks")
-    for name in networks.node.items if networks else ():
-        assert networks is not None
-        one: Any = networks.part(name)
-        if one is not None:
-            if one.text("driver") not in ("", "bridge"):
-                one.lost("driver", "network drivers: the ensemble's own network takes its place")
-            why = {"external": "an external network: the ensemble's own takes its place"}
-            one.rest(why=why, silent=NETWORK_SILENT, known=members.NETWORK)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from deployments.ensemble.members.networks import attachments_of
 from deployments.ensemble.problems import join
 from deployments.translate.naming import mentions
 from deployments.translate.notes import Notes
@@ -38,8 +39,13 @@ def _check_volumes(services: Sequence[Service], notes: Notes) -> None:
                 notes.refuse(join(service.path, OWN), service.mark, said, _SAME)
 
 
+def _names(service: Service) -> list[str]:
+    in_networks = (name for one in attachments_of(service.execution) for name in one.aliases)
+    return [*in_networks, *service.aliases, service.name]
+
+
 def _check_names(services: Sequence[Service], notes: Notes) -> None:
-    called = {name.lower(): service for service in services for name in (*service.aliases, service.name)}
+    called = {name.lower(): service for service in services for name in _names(service)}
     for service in services:
         for word in sorted(mentions(service.texts) & called.keys()):
             if called[word].node != service.node:

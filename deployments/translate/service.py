@@ -11,7 +11,7 @@ from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import MAX_IMAGE, NODE_NAME, is_image
 from deployments.ensemble.problems import Mark
-from deployments.ensemble.text.tree import Mapping, Scalar
+from deployments.ensemble.text.tree import Scalar
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build
@@ -33,6 +33,8 @@ from deployments.translate.updates import read_updates
 OWN, NODE = "x-dms", "node1"
 # These members mean the same in an ensemble, or make no difference to the workload.
 SILENT = frozenset({"profiles", "attach"})
+# With these values of `network_mode`, Docker puts a container on its default bridge.
+BRIDGE_MODES = ("bridge", "default")
 # These values say what holds anyway.
 USUAL = {"runtime": "runc", "isolation": "default"}
 # Other policies (daily, weekly, every_12h) ask the registry from time to time. They become `always`, which asks at
@@ -40,7 +42,7 @@ USUAL = {"runtime": "runc", "isolation": "default"}
 PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "missing", "never": "never"}
 WHY = {
     "logging": "logging drivers: the node keeps the logs",
-    "network_mode": "network modes: the ensemble's own network takes its place",
+    "network_mode": "a network outside the file: the deployment's default network takes its place",
     "placement": f"the placement of Swarm: `{OWN}: {{spread: true}}` puts copies on different machines",
 }
 
@@ -229,18 +231,4 @@ def _replicas(service: Part, deploy: Part | None) -> int:
 
 
 def _aliases(service: Part) -> list[str]:
-    found = [text for key in ("hostname", "container_name") if (text := service.text(key))]
-    networks = service.take("networks")
-    if isinstance(networks, Mapping):
-        for name in networks.items:
-            one = Part(service.notes, service.at("networks"), networks).part(name)
-            if one is None:
-                continue
-            found += filter(None, one.texts("aliases"))
-            one.rest()
-    count = len(getattr(networks, "items", ()))
-    if count > 1:
-        service.lost(
-            "networks", f"{count} networks apart: an ensemble has one, in which all reach each other"
-        )
-    return found
+    return [text for key in ("hostname", "container_name") if (text := service.text(key))]

@@ -9,7 +9,7 @@ from pathlib import Path
 from django.conf import settings
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.names import naming_of
+from deployments.allocation.rules.names import chosen_beside, naming_of
 from deployments.allocation.services.lifecycle import (
     must_stop,
     renew,
@@ -118,6 +118,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         ran=partial(image_ran, allocation, image),
         dns_name=allocation.dns_name,
         naming=naming_of(spec, allocation.dns_name),
+        chosen=chosen_beside(ensemble_in(allocation.version_id), allocation.name),
         scripts=tuple((name, scripts[name]) for name in spec.provision),
         work_dir=work_dir(allocation),
         allowances=allowances,

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from deployments.allocation.rules.names import Layout, Naming
+from deployments.ensemble.members.networks import Attachment
 from deployments.image.rules import Ran
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -156,6 +157,8 @@ class ExecutionRequest:
     dns_name: str = ""
     # Without it, the execution has all its names at once, and any address.
     naming: Naming | None = None
+    # The subnets and fixed addresses that its ensemble has chosen on this node, also for other allocations.
+    chosen: tuple[Attachment, ...] = ()
     hosts: Mapping[str, str] = field(default_factory=dict)
     scripts: tuple[tuple[str, bytes], ...] = ()
     work_dir: Path

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from deployments.ensemble.model import HOST_NETWORK, AllocationSpec
+from deployments.ensemble.members.networks import IN_NETWORKS, USUAL, Attachment, Network, attachments_of
+from deployments.ensemble.model import HOST_NETWORK, AllocationSpec, Ensemble
 from deployments.rules.ports import PortBinding
 
 
@@ -17,6 +18,11 @@ class Naming:
     names: tuple[str, ...]
     fronted: bool = False
     of_front: tuple[str, ...] = ()
+    places: tuple[Attachment, ...] = (Attachment(),)
+
+    def names_in(self, place: Attachment) -> tuple[str, ...]:
+        """Return the names that it has itself in one of its networks. A front takes the aliases."""
+        return self.names if self.fronted else (*self.names, *place.aliases)
 
 
 def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
@@ -25,12 +31,21 @@ def naming_of(spec: AllocationSpec, dns_name: str) -> Naming | None:
     if not spec.in_ensemble_network or HOST_NETWORK in (params.get("network_mode"), params.get("network")):
         return None
     given = tuple(map(str, params.get("network_aliases") or ()))
+    places = attachments_of(params)
     if not spec.fronted:
-        return Naming(spec.name, (dns_name, *given))
+        return Naming(spec.name, (dns_name, *given), places=places)
     common = tuple(filter(None, (spec.copy_of, *given)))
     if spec.name == spec.service or dns_name in common:
-        return Naming("", (), fronted=True, of_front=(dns_name, *common))
-    return Naming(spec.name, (dns_name,), fronted=True, of_front=common)
+        return Naming("", (), fronted=True, of_front=(dns_name, *common), places=places)
+    return Naming(spec.name, (dns_name,), fronted=True, of_front=common, places=places)
+
+
+def chosen_beside(ensemble: Ensemble, name: str) -> tuple[Attachment, ...]:
+    """Return the places in subnets of the ensemble's choice that an allocation and its neighbours have."""
+    node = ensemble.node_of(name)
+    listed = (ensemble.allocations[other].execution.params for other in (node.allocations if node else ()))
+    places = (one for params in listed if IN_NETWORKS in params for one in attachments_of(params))
+    return tuple(dict.fromkeys(one for one in places if one.network.subnet))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,26 +64,40 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Front:
-    """The names and public ports of a service, and the instances to which they lead."""
+    """The names and public ports of a service in one network, and the instances to which they lead."""
 
     service: str
     names: tuple[str, ...]
     ports: tuple[PortBinding, ...]
     targets: tuple[str, ...]
+    network: Network = field(default=USUAL, repr=False)
 
     @property
     def id(self) -> str:
         """Its name among the ids of instances."""
-        return f"front of {self.service}"
+        return f"front of {self.service}" + (f" in {self.network.key}" if self.network.key else "")
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The wanted layout of a deployment on a node: the `names` by the ids of the instances that answer to them."""
+    """The wanted layout of a deployment on a node: the `named` instances answer to their names.
 
-    names: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    `networks` has the keys of the networks in which it has instances.
+    """
+
+    named: Mapping[str, Naming] = field(default_factory=dict)
     fronts: tuple[Front, ...] = ()
     live: frozenset[str] = frozenset()
+    networks: frozenset[str] = frozenset()
+
+    def names_in(self, key: str) -> dict[str, tuple[str, ...]]:
+        """Return the names in the network with this key, by the ids of the instances and fronts that have them."""
+        return {
+            holder: naming.names_in(place)
+            for holder, naming in self.named.items()
+            for place in naming.places
+            if place.network.key == key
+        } | {front.id: front.names for front in self.fronts if front.network.key == key}
 
 
 def layout_of(members: Sequence[Member]) -> Layout:
@@ -79,25 +108,35 @@ def layout_of(members: Sequence[Member]) -> Layout:
     services: dict[str, list[Member]] = {}
     for one in members:
         services.setdefault(one.service, []).append(one)
-    names = {
-        one.id: one.naming.names
+    named = {
+        one.id: one.naming
         for kin in services.values()
         for one in kin
         if one.running and not one.leaving
         if one.ready or all(other.leaving for other in kin if other is not one)
     }
-    fronts = (
-        _front(service, kin) for service, kin in services.items() if any(one.naming.fronted for one in kin)
-    )
-    return Layout(names, tuple(fronts), frozenset(one.id for one in members))
+    fronts = (front for service, kin in services.items() for front in _fronts(service, kin))
+    networks = (place.network.key for one in members for place in one.naming.places)
+    return Layout(named, tuple(fronts), frozenset(one.id for one in members), frozenset(networks))
 
 
-def _front(service: str, kin: Sequence[Member]) -> Front:
-    fronted = [one for one in kin if one.naming.fronted]
-    shaping = [one for one in fronted if one.current and not one.leaving] or fronted
+def _fronts(service: str, kin: Sequence[Member]) -> Iterator[Front]:
+    """Yield a front for each network of the service. One that was in several could forward between them."""
+    if not (shaping := _shaping(kin)):
+        return
     ports = {(port.public, port.protocol, port.address): port for one in shaping for port in one.ports}
-    names = sorted({name for one in shaping for name in one.naming.of_front})
-    return Front(service, tuple(names), tuple(ports[key] for key in sorted(ports)), _targets(kin))
+    public = shaping[-1].naming.places[0].network
+    for network in dict.fromkeys(at.network for one in kin if one.naming.fronted for at in one.naming.places):
+        there = {one: at for one in kin for at in one.naming.places if at.network == network}
+        names = {name for one in _shaping(there) for name in (*one.naming.of_front, *there[one].aliases)}
+        held = tuple(ports[key] for key in sorted(ports)) if network == public else ()
+        yield Front(service, tuple(sorted(names)), held, _targets(there), network)
+
+
+def _shaping(kin: Iterable[Member]) -> list[Member]:
+    """Return the instances that decide the names and ports of a front."""
+    fronted = [one for one in kin if one.naming.fronted]
+    return [one for one in fronted if one.current and not one.leaving] or fronted
 
 
 def _targets(kin: Iterable[Member]) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, d
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.machine import KVM, UEFI
+from deployments.ensemble.members.networks import IN_NETWORKS
 from deployments.ensemble.members.starting import MEMBERS as STARTING
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.model import (
@@ -79,6 +80,7 @@ LATER_FEATURES: Final = MappingProxyType(
         ),
         "0.2.0",
     )
+    | {IN_NETWORKS: "0.3.0"}
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
     | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
 )
@@ -324,6 +326,8 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
         yield from {PULL_POLICY, REGISTRY_LOGIN, UEFI, DEPLOYMENT_NETWORK} & item.execution.params.keys()
         if (OPTIONS.keys() - KEEPING) & item.execution.params.keys() or not item.in_ensemble_network:
             yield CONTAINER_OPTIONS
+        if IN_NETWORKS in item.execution.params:
+            yield IN_NETWORKS
         if bundles_of(item.execution.params):
             yield BUNDLES
         if downloads_of(item.execution.params):

@@ -15,6 +15,8 @@ from deployments.ensemble.members.fields import Fields, Shape, fields, text_of
 from deployments.ensemble.members.machine import FIRECRACKER, read_firecracker, read_machine
 from deployments.ensemble.members.machine import MEMBERS as MACHINE
 from deployments.ensemble.members.machine import SHAPE as MACHINE_SHAPE
+from deployments.ensemble.members.networks import MEMBERS as NETWORKS
+from deployments.ensemble.members.networks import read_networks
 from deployments.ensemble.members.starting import MEMBERS as STARTING
 from deployments.ensemble.members.starting import read_starting
 from deployments.ensemble.model import EXECUTORS, SHARED_NETWORK, Execution
@@ -75,6 +77,7 @@ _DOCKER: fragments.Schema = {
     "secret_environment": fragments.items(
         _PAIR, "docker: entries of `environment` with ${secret:NAME}, as the site stores them"
     ),
+    **NETWORKS,
 }
 _ALLOWED: fragments.Schema = {
     "cap_add": fragments.items(
@@ -193,7 +196,7 @@ def _members(node: Mapping) -> dict[str, Tree]:
 
 
 def _docker(execution: Fields) -> dict[str, Any]:
-    params = _container(execution) | read_build(execution)
+    params = _container(execution) | read_build(execution) | read_networks(execution)
     if privileged := execution.boolean("privileged"):
         params["privileged"] = privileged
     if policy := execution.choice("restart_policy", _RESTART_POLICIES, ""):

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from ipaddress import IPv4Network
+
 from workers.executors.docker.names.book import LATEST, Book, Entry, Page
+from workers.executors.docker.names.routes import TABLES, captured, routes_in
 
 LATER = 1e6
 
@@ -64,3 +67,29 @@ def test_the_next_worker_finds_the_addresses_and_a_damaged_file_counts_as_none(t
     assert book.read("shop") == changed
     (tmp_path / "book" / "shop").write_text("{")
     assert book.read("shop") == Page()
+
+
+def test_a_fixed_address_goes_to_nobody_else_and_leaves_the_names_that_had_it():
+    page = Page("n", "10.0.0.0/29")
+    assert page.take("a1", "a", (), 0) == Entry("a1", "a", "10.0.0.1", 0, 0)
+    page.fixed = ["10.0.0.1", "10.0.0.2"]
+    assert page.take("a2", "a", (), 1) == Entry("a2", "a", "10.0.0.3", 1, 1)
+    page.fix("b1", "b", "10.0.0.1", 2)
+    assert [[one.address for one in page.named(key)] for key in "ab"] == [["10.0.0.3"], ["10.0.0.1"]]
+
+
+def test_a_full_range_gives_out_the_oldest_address_that_no_container_has():
+    page = Page("n", "10.0.0.0/30", [Entry("a1", "a", "10.0.0.1", 0, 0), Entry("a2", "a", "10.0.0.2", 1, 1)])
+    assert page.take("a3", "a", {"10.0.0.2"}, 1000) == Entry("a3", "a", "10.0.0.1", None, 1000)
+
+
+def test_a_subnet_may_cover_a_way_out_but_no_route_of_any_table():
+    tables = (
+        "Id 52:\n  +-- 0.0.0.0/0 2 0 2\n     |-- 0.0.0.0\n        /1 universe UNICAST\n        /0 universe UNICAST\n"
+        "Main:\n     |-- 10.8.0.0\n        /24 link UNICAST\n        /16 universe UNICAST\n"
+    )
+    vpn, bridge = IPv4Network("10.8.0.0/16"), IPv4Network("10.8.0.0/24")
+    assert routes_in(tables) == [bridge, vpn]
+    assert captured(bridge, routes_in(tables), [bridge]) == vpn
+    assert captured(IPv4Network("10.9.0.0/16"), routes_in(tables), []) is None
+    assert IPv4Network("127.0.0.1/32") in routes_in(TABLES.read_text())

@@ -125,6 +125,7 @@ class DockerExecutor(Defaults):
     def prepare(self, request: ExecutionRequest) -> None:
         """Pull or build the image, and let the engine check the options, the user and the command."""
         self._admit(request)
+        self._names.admit(request)
         with self._preparations.preparing(request):
             with BuildLog(self._built / self._container(request.execution_id), starts=False) as log:
                 request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
@@ -295,11 +296,10 @@ class DockerExecutor(Defaults):
         self._networks.stand_by(wanted=wanted)
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
-        """Remove the deployment's network, and its containers but the `kept`. ExecutorError while some run."""
+        """Remove the deployment's networks, and its containers but the `kept`. ExecutorError while some run."""
         self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
-        with self._names.clearing(deployment_id):
-            self._networks.remove(deployment_id)
+        self._names.clear(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
         """Return the ids of the deployments that still have a network or a preparation here."""

@@ -13,6 +13,7 @@ from docker.errors import APIError, ImageNotFound, NotFound
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.container import FILES, KEEP
+from deployments.ensemble.members.networks import attachments_of
 from deployments.ensemble.model import NO_NETWORK, SHARED_NETWORK
 from node.allowance.rules import DEVICES
 from node.machine.rules.gpus import vendor_name
@@ -25,7 +26,7 @@ from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.rules.seat import Seat
-from workers.executors.docker.starting import updates, volumes
+from workers.executors.docker.starting import connecting, updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.probes.ports import in_use
 from workers.volume.folders import filling
@@ -49,7 +50,7 @@ class Launch:
        it is missing. A name in use means that the execution exists, and it is adopted. With `keep_container`, that
        of the attempt before has got the name first.
     2. Copy the first files into a new container and into new volumes.
-    3. Start the container. If its network has vanished since its creation, create the network again, once.
+    3. Connect it to its other networks, and start it. If a network has vanished meanwhile, create that again, once.
     4. Limit its processor time, if it has started with more.
 
     A new container that cannot be started is removed, so that its name is free for the next try. If the engine was
@@ -69,7 +70,7 @@ class Launch:
         check: Mapping[str, Any] | None,
         record: Callable[[str], None],
         driver: nvidia.Driver,
-        seat: Callable[[str], Seat],
+        seat: Callable[[], Seat],
     ) -> None:
         self._engine = engine
         self._networks = networks
@@ -89,7 +90,7 @@ class Launch:
         self._asked: dict[str, Any] = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
         self._nano_cpus = 0  # the limit that the container gets after its start
-        self._own_network = ""  # the engine's name of the deployment's network, if the container is in it
+        self._seated: Seat | None = None  # its place in the deployment's networks, if it has one
 
     def run(self) -> None:
         """Create and start the container, or adopt it. ExecutorError with a named cause when that fails."""
@@ -126,7 +127,7 @@ class Launch:
             if self._request.cancelled():
                 raise ExecutorError(Cause.STOPPED, "cancelled before the start")
             self._record(container)
-            self._start(container)
+            self._start(container, resumed=resumed)
             self._limit(container)
         except ExecutorError as error:
             if not resumed or isinstance(error, LeftOverError):
@@ -134,12 +135,8 @@ class Launch:
             raise
 
     def _renew(self, container: str) -> None:
-        """Give an older container its present limits and network. A deployment that had ended has a new network."""
-        found = self._inspect(container)
-        updates.renew(self._engine, found, self._asked["HostConfig"])
-        if self._own_network and not _has(found, self._own_network, self._end(self._own_network)):
-            with self._engine.errors("connecting the container"):
-                self._reconnect(container, self._networks.ensure(self._network_of))
+        """Give an older container its present limits."""
+        updates.renew(self._engine, self._inspect(container), self._asked["HostConfig"])
 
     def _demand_image(self, container: str) -> None:
         """Refuse another image than the checked one: somebody's private pull may have taken its name meanwhile."""
@@ -228,14 +225,14 @@ class Launch:
         raise ExecutorError(Cause.IMAGE_MISSING, "the image vanished after it was obtained", transient=True)
 
     def _network(self) -> str:
-        """Return the engine's name of the container's network."""
+        """Return the engine's name of the container's first network."""
         request = self._request
         mode = str(request.params.get("network_mode") or "")
         if provision.host_network(request) or mode == NO_NETWORK:
             return mode
         if not mode.startswith(SHARED_NETWORK):
-            self._own_network = self._networks.ensure(self._network_of)
-            return self._own_network
+            self._seated = self._seat()
+            return self._seated.network
         name = mode.removeprefix(SHARED_NETWORK)
         other = f"{request.allocation_id.rpartition('.')[0]}.{name}"
         marks = [f"{LABEL}.node={request.node_did}", f"{LABEL}.deployment={request.deployment_id}"]
@@ -249,13 +246,17 @@ class Launch:
 
     def _created(self, document: dict[str, Any]) -> str:
         """Create the container and return its id."""
-        client, deployment = self._engine.client(), self._network_of
+        client = self._engine.client()
         made = str(client.create_container_from_config(document, name=self._name)["Id"])  # type: ignore[no-untyped-call]
-        if self._own_network and self._own_network != self._networks.name(deployment):
-            # The network may belong to another deployment by now, because this one has ended meanwhile.
+        if self._is_astray():
             self._discard(made)
             return self._created(self._document())
         return made
+
+    def _is_astray(self) -> bool:
+        """Say whether the usual network may belong to another deployment by now, because this one has ended."""
+        usual = any(not place.network.key for place in attachments_of(self._request.params))
+        return bool(self._seated) and usual and self._networks.name(self._network_of) not in self._ends()
 
     def _document(self) -> dict[str, Any]:
         request = self._request
@@ -274,7 +275,7 @@ class Launch:
             # Podman has no driver `local`, and its driver for `json-file` keeps bytes as well.
             log_driver="json-file" if self._engine.is_podman else "local",
             ram_total_bytes=psutil.virtual_memory().total,
-            seat=self._seat(network) if self._own_network else None,
+            seat=self._seated,
         )
         entrypoint = None
         if request.scripts:
@@ -290,7 +291,7 @@ class Launch:
         lacks = self._engine.lacks - (set() if request.params.get("ulimits") else {"Ulimits"})
         if request.params.get(KEEP):
             document["Labels"][provision.KEPT] = fingerprint(
-                request, "" if self._own_network else network, self._bind_address, surroundings.host_config
+                request, "" if self._seated else network, self._bind_address, surroundings.host_config
             )
         if told := [*notes(lacks), *provision.notes(request, surroundings), *[CHANGED] * self._changed]:
             document["Labels"][NOTES] = "\n".join(told)
@@ -317,17 +318,20 @@ class Launch:
         if self._nano_cpus:
             updates.update(self._engine, container, {"NanoCpus": self._nano_cpus})
 
-    def _start(self, container: str) -> None:
+    def _start(self, container: str, *, resumed: bool) -> None:
         with self._engine.errors("starting the container"):
             client = self._engine.client()
             try:
+                # A deployment that had ended has new networks.
+                if self._seated and (resumed or self._seated.others):
+                    self._connect(container)
                 client.start(container)
             except APIError as error:
                 text = words(error)
                 if no_network(error):
                     self._networks.forget(self._network_of)
-                    self._document()  # makes the network again, and finds an address in it
-                    self._reconnect(container, self._own_network)
+                    self._document()  # makes the networks again, and finds addresses in them
+                    self._connect(container, anew=True)
                     client.start(container)
                     return
                 if any(mark in text for mark in PORT_TAKEN):
@@ -339,18 +343,19 @@ class Launch:
                     raise LeftOverError(Cause.START_FAILED, text, transient=True) from error
                 raise ExecutorError(Cause.START_FAILED, text) from error
 
-    def _reconnect(self, container: str, network: str) -> None:
-        """Put a container into the network that has replaced its own: it remembers the id of the old one."""
-        client, end = self._engine.client(), self._end(network)
-        for old in _networks_of(self._inspect(container)):
-            client.disconnect_container_from_network(container, old, force=True)
-        links = [link.partition(":")[::2] for link in end.get("Links", ())]
-        client.connect_container_to_network(
-            container, network, ipv4_address=_address(end), aliases=end["Aliases"], links=links
-        )
+    def _connect(self, container: str, *, anew: bool = False) -> None:
+        connecting.connect(self._engine.client(), container, self._ends(), anew=anew)
+        if self._is_astray():
+            raise ExecutorError(Cause.STOPPED, "the deployment has ended during the start")
 
-    def _end(self, network: str) -> Mapping[str, Any]:
-        return dict(self._asked["NetworkingConfig"]["EndpointsConfig"][network])
+    def _ends(self) -> dict[str, connecting.End]:
+        """Return the container's ends by the names of their networks."""
+        assert self._seated is not None
+        first = self._asked["NetworkingConfig"]["EndpointsConfig"][self._seated.network]
+        links = {"Links": first.get("Links", ())}
+        return {self._seated.network: first} | {
+            one.network: one.endpoint | links for one in self._seated.others
+        }
 
     def _existing(self) -> str | None:
         """Return the id of the container with this name if it was never started, else None.
@@ -372,22 +377,6 @@ class Launch:
         except (APIError, ExecutorError, OSError):
             # The reconciliation finds a container that stays behind by its label.
             return
-
-
-def _networks_of(container: Mapping[str, Any]) -> list[str]:
-    return list(container["NetworkSettings"].get("Networks") or ())
-
-
-def _address(end: Mapping[str, Any]) -> str | None:
-    return (end.get("IPAMConfig") or {}).get("IPv4Address")
-
-
-def _has(container: Mapping[str, Any], network: str, end: Mapping[str, Any]) -> bool:
-    """Say whether an inspected container is in a network, with the address and the names of `end`."""
-    had = (container["NetworkSettings"].get("Networks") or {}).get(network)
-    return (
-        had is not None and _address(had) == _address(end) and {*end["Aliases"]} <= {*(had["Aliases"] or ())}
-    )
 
 
 def no_network(error: APIError) -> bool:

@@ -1,4 +1,4 @@
-"""Gives each deployment a private bridge network, which its containers share.
+"""Gives each deployment its usual network, a private bridge. `names.separate` adds those that an ensemble names.
 
 An engine needs a tenth of a second to create or remove a network, and handles one at a time. A node therefore passes
 the empty network of an ended deployment on to the next one. The name and the labels of a network cannot change, so its
@@ -13,7 +13,7 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
@@ -116,7 +116,7 @@ class Networks:
         self._used = False  # whether a deployment has needed a network since the last `stand_by`
         self._keeps = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
-        self._subnets = Subnets(engine, lambda: self._created(_new_label(), None))
+        self._subnets = Subnets(engine, self._probe)
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
@@ -201,13 +201,13 @@ class Networks:
                 )
             # First of all: a container that is created later finds that its deployment has another network by now.
             del networks.taken[deployment_id]
-        if self._is_empty(self._named(label)) and self._offer(label):
+        if self.is_empty(self._named(label)) and self._offer(label):
             return True
         with self._file.changing() as networks:
             networks.taken.setdefault(deployment_id, label)
         return False
 
-    def _is_empty(self, name: str) -> bool:
+    def is_empty(self, name: str) -> bool:
         """Return whether the network exists and no container is in it, not even one that does not run."""
         client = self._engine.client()
         with suppress(NotFound):
@@ -219,25 +219,35 @@ class Networks:
         """Remove the deployment's network. Harmless when it is gone; ExecutorError while executions use it."""
         label = self._label(deployment_id)
         name = self._named(label)
-        advice = "remove its executions first"
         with self._engine.errors("removing the deployment's network"):
             if label != deployment_id and self._keeps and self._keep(deployment_id, label):
                 return
-            self._known.discard(name)
-            refusal = self._refusal(name)
-            if refusal and self._forgotten_disconnect(name):
-                refusal = self._refusal(name)
-                # An engine that starts and removes many containers at once may miscount them until it restarts.
-                advice = (
-                    "no execution is in it: the removal works later, or after the engine has been restarted"
-                )
-        if refusal:
-            detail = f"the deployment's network is in use: {refusal}; {advice}"
-            raise ExecutorError(Cause.START_FAILED, detail, transient=True)
+            self.discard(name)
         if label != deployment_id:
             with self._file.changing() as networks:
                 if networks.taken.get(deployment_id) == label:
                     del networks.taken[deployment_id]
+
+    def discard(self, name: str) -> None:
+        """Remove the network with this name from the engine. ExecutorError while it is in use."""
+        self._known.discard(name)
+        refusal, advice = self._refusal(name), "remove its executions first"
+        if refusal and self._forgotten_disconnect(name):
+            refusal = self._refusal(name)
+            # An engine that starts and removes many containers at once may miscount them until it restarts.
+            advice = "no execution is in it: the removal works later, or after the engine has been restarted"
+        if refusal:
+            detail = f"the deployment's network is in use: {refusal}; {advice}"
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True)
+
+    def give_up(self, name: str) -> bool:
+        """Remove the network with this name if it waits for the next deployment. Return whether it did."""
+        with self._file.changing() as networks:
+            label = next((one for one in networks.unused if self._named(one) == name), "")
+            networks.unused = [one for one in networks.unused if one != label]
+        if label:
+            self.remove(label)
+        return bool(label)
 
     def _refusal(self, name: str) -> str:
         """Remove the network; return the engine's message when it is still in use, else an empty text."""
@@ -292,21 +302,32 @@ class Networks:
                     client.disconnect_container_from_network(end["Name"], name, force=True)
         return True
 
+    def add(
+        self, name: str, labels: Mapping[str, str], *, internal: bool, pool: IPAMPool | None = None
+    ) -> None:
+        """Create a network that is never passed on, unless it exists. Without a `pool` it gets a free subnet."""
+        with locked(self._turn):
+            if pool is None:
+                self._create_anywhere(name, labels, internal=internal)
+            else:
+                self._created(name, labels, pool, internal=internal)
+
     def _create(self, label: str) -> None:
-        """Create a network unless it exists. The caller has the turn."""
+        """Create a usual network unless it exists. The caller has the turn."""
+        self._create_anywhere(self._named(label), {f"{LABEL}.deployment": label})
+
+    def _probe(self) -> str:
+        label = _new_label()
+        return self._created(self._named(label), {f"{LABEL}.deployment": label}, None)
+
+    def _create_anywhere(self, name: str, labels: Mapping[str, str], *, internal: bool = False) -> None:
         refused: list[IPv4Network] = []
-        while len(refused) < TRIES and (
-            subnet := self._subnets.free(refused, int(self._named(label)[-6:], 16))
-        ):
-            pool = IPAMPool(subnet=str(subnet), iprange=halves(subnet)[0])
+        while len(refused) < TRIES and (subnet := self._subnets.free(refused, int(name[-6:], 16))):
             try:
-                self._created(label, IPAMConfig(pool_configs=[pool]))
+                self._created(name, labels, IPAMPool(str(subnet), halves(subnet)[0]), internal=internal)
                 return
             except APIError as error:
-                text = words(error)
-                if error.status_code == 409 and "already exists" in text:
-                    return
-                if not any(mark in text for mark in SUBNET_TAKEN):
+                if not any(mark in words(error) for mark in SUBNET_TAKEN):
                     raise
             refused.append(subnet)
         detail = (
@@ -315,9 +336,21 @@ class Networks:
         )
         raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
-    def _created(self, label: str, addresses: IPAMConfig | None) -> str:
-        labels = {f"{LABEL}.node": self._node_did, f"{LABEL}.deployment": label}
-        made = self._engine.client().create_network(
-            self._named(label), driver="bridge", labels=labels, check_duplicate=True, ipam=addresses
-        )
+    def _created(
+        self, name: str, labels: Mapping[str, str], pool: IPAMPool | None, *, internal: bool = False
+    ) -> str:
+        """Create a network unless one has its name. Return its id, or that name."""
+        try:
+            made = self._engine.client().create_network(
+                name,
+                driver="bridge",
+                labels={f"{LABEL}.node": self._node_did, **labels},
+                check_duplicate=True,
+                ipam=IPAMConfig(pool_configs=[pool]) if pool else None,
+                internal=internal,
+            )
+        except APIError as error:
+            if error.status_code == 409 and "already exists" in words(error):
+                return name
+            raise
         return str(made["Id"])

@@ -46,9 +46,9 @@ def test_the_front_gets_the_common_names_and_a_copy_keeps_its_own():
 
 def test_a_successor_has_no_names_until_it_is_ready_or_alone():
     starting = member("new", current=False, ready=False)
-    assert set(layout_of([member("old"), starting]).names) == {"old"}
-    assert set(layout_of([member("old"), member("new", current=False)]).names) == {"old", "new"}
-    assert set(layout_of([starting]).names) == {"new"}
+    assert set(layout_of([member("old"), starting]).named) == {"old"}
+    assert set(layout_of([member("old"), member("new", current=False)]).named) == {"old", "new"}
+    assert set(layout_of([starting]).named) == {"new"}
     assert layout_of([member("old"), starting]).fronts == ()
 
 

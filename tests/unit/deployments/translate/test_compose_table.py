@@ -133,6 +133,7 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
             "db": {"image": "b", "volumes": ["data:/x"]},
         },
         "volumes": {"data": {}},
+        "networks": {"one": {}, "two": {}},
         "configs": {"file": {"content": "x"}},
         "secrets": {"file": {"file": "file.env"}},
     }

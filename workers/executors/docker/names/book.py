@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
+from itertools import chain
 from pathlib import Path
 
 from workers.executors.docker.network import locked
@@ -35,11 +36,12 @@ class Entry:
 
 @dataclass(slots=True)
 class Page:
-    """The addresses of one deployment. `range` is empty if the engine chooses all addresses of its `network`."""
+    """The addresses in one `network` of a deployment. `range` is empty if the engine chooses them all."""
 
     network: str = ""
     range: str = ""
     entries: list[Entry] = field(default_factory=list)
+    fixed: list[str] = field(default_factory=list)  # only the containers that ask for them get these
 
     def of(self, holder: str) -> Entry | None:
         """Return the address of an instance or a front."""
@@ -56,20 +58,42 @@ class Page:
         `used` are the addresses of other running containers. While one of them has the names, the new one goes without.
         Otherwise it gets the address to which the names have led last.
         """
-        if (own := self.of(holder)) and own.address not in used:
+        if (own := self.of(holder)) and own.address not in used and own.address not in self.fixed:
             return own
         if own:
             own.holder = ""
         before = self.named(key)
         rival = any(one.address in used for one in before)
-        if before and not rival:
+        if before and not rival and before[-1].address not in self.fixed:
             before[-1].holder = holder
             return before[-1]
-        taken = {*used, *(one.address for one in self.entries)}
-        addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
-        if free := next((address for address in addresses if address not in taken), ""):
-            self.entries.append(Entry(holder, key, free, None if rival else now, now))
+        if free := self._free({*used, *self.fixed}, now):
+            self._enter(Entry(holder, key, free, None if rival else now, now))
         return self.of(holder)
+
+    def fix(self, holder: str, key: str, address: str, now: float) -> Entry:
+        """Give a container its fixed address, to whatever names that has led before."""
+        own = self.of(holder)
+        if own is None or own.address != address:
+            self._enter(own := Entry(holder, key, address, now, now))
+        return own
+
+    def _free(self, barred: Collection[str], now: float) -> str:
+        """Return an address that has led nowhere. In a full range, return the one that was given out first."""
+        known = {one.address for one in self.entries}
+        addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
+        former = sorted(
+            (one for one in self.entries if now - one.taken_at >= NEW_S), key=lambda one: one.taken_at
+        )
+        choices = chain(
+            (address for address in addresses if address not in known), (one.address for one in former)
+        )
+        return next((address for address in choices if address not in barred), "")
+
+    def _enter(self, entry: Entry) -> None:
+        if own := self.of(entry.holder):
+            own.holder = ""
+        self.entries = [*(one for one in self.entries if one.address != entry.address), entry]
 
     def prune(self, live: Collection[str], started: Iterable[tuple[str, float]], now: float) -> None:
         """Forget the addresses that no `live` holder has, and that no running container is likely to know.
@@ -88,33 +112,35 @@ class Page:
 
 
 class Book:
-    """Keeps a file for each deployment in `folder`."""
+    """Keeps a file for each network in `folder`. Its name begins with the id of the deployment."""
 
     def __init__(self, folder: Path, lock: Path) -> None:
         self._folder = folder
         self._lock = lock
 
-    def read(self, deployment_id: str) -> Page:
-        """Return the deployment's page, or an empty one."""
+    def read(self, name: str) -> Page:
+        """Return a page, or an empty one."""
         try:
-            stored = json.loads((self._folder / deployment_id).read_text())
+            stored = json.loads((self._folder / name).read_text())
         except (FileNotFoundError, ValueError):
             return Page()
-        return Page(stored["network"], stored["range"], [Entry(**one) for one in stored["entries"]])
+        entries = [Entry(**one) for one in stored["entries"]]
+        return Page(stored["network"], stored["range"], entries, stored.get("fixed", []))
 
     @contextmanager
-    def changing(self, deployment_id: str) -> Iterator[Page]:
+    def changing(self, name: str) -> Iterator[Page]:
         """Store what the block changes. Other threads and processes wait meanwhile."""
         with locked(self._lock):
-            page = self.read(deployment_id)
+            page = self.read(name)
             before = asdict(page)
             yield page
             if asdict(page) != before:
                 self._folder.mkdir(parents=True, exist_ok=True)
                 temporary = self._folder / "new"
                 temporary.write_text(json.dumps(asdict(page)))
-                temporary.replace(self._folder / deployment_id)
+                temporary.replace(self._folder / name)
 
     def drop(self, deployment_id: str) -> None:
         """Forget a deployment that has ended."""
-        (self._folder / deployment_id).unlink(missing_ok=True)
+        for file in (self._folder / deployment_id, *self._folder.glob(f"{deployment_id}.*")):
+            file.unlink(missing_ok=True)

@@ -17,9 +17,10 @@ from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.launch import PORT_TAKEN
 from workers.executors.docker.names.seats import FRONT, Listed, Seats
+from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.rules.container import container_name
-from workers.executors.docker.rules.seat import bindings
+from workers.executors.docker.rules.seat import Seat, bindings
 
 SHAPE = f"{LABEL}.shape"
 # Packets leave by the link on which they came. The front must not tell its clients to go there directly.
@@ -52,12 +53,11 @@ class Fronts:
     def _shape(self, front: Front) -> str:
         return hashlib.sha256(repr((replace(front, targets=()), self._bind_address)).encode()).hexdigest()
 
-    def create(self, deployment_id: str, network: str, front: Front) -> None:
+    def create(self, bridge: Bridge, front: Front) -> None:
         """Start a front that leads nowhere yet."""
+        deployment_id, network = bridge.deployment_id, bridge.name
         client, name = self._engine.client(), container_name(self._node_did, f"{deployment_id} {front.id}")
-        seat = self._seats.take(
-            deployment_id, network, holder=front.id, key=front.service, names=front.names, container=name
-        )
+        seat = self._seats.take(bridge, Seat(front.names, key=front.service), holder=front.id, container=name)
         published = bindings(front.ports, self._bind_address)
         document = self._tool.document(
             deployment_id,

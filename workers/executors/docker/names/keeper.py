@@ -4,20 +4,22 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.allocation.rules.names import Layout
+from deployments.allocation.rules.names import Front, Layout, Naming
 from deployments.allocation.rules.readiness import open_ports
+from deployments.ensemble.members.networks import Attachment, Network, attachments_of
 from deployments.ensemble.model import HOST_NETWORK
 from workers.executors.base import LABEL, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.names.book import Page
+from workers.executors.docker.names.book import Entry, Page
 from workers.executors.docker.names.fronts import Fronts
 from workers.executors.docker.names.seats import FRONT, Listed, Seats, holder_of
+from workers.executors.docker.names.separate import Bridge, Bridges
 from workers.executors.docker.names.tool import Step, Tool
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import state
@@ -28,6 +30,14 @@ from workers.executors.docker.terminal import is_in
 SOCKETS: Final = ("tcp", "tcp6", "udp", "udp6")
 
 
+@dataclass(frozen=True, slots=True)
+class Inheritance:
+    """The `former` addresses of some names in one network, which no running container has, and their `heir`."""
+
+    heir: Entry
+    former: list[str]
+
+
 class Keeper:
     """The names and fronts of one node. Its callers take turns for each deployment."""
 
@@ -35,37 +45,60 @@ class Keeper:
         self, engine: Engine, networks: Networks, node_did: str, home: Path, *, bind_address: str
     ) -> None:
         self._engine = engine
-        self._networks = networks
+        self._bridges = Bridges(engine, networks, node_did)
         self._node_did = node_did
         self._seats = Seats(engine, home)
         self._tool = Tool(engine, node_did, home / "run" / "base-image.lock")
         self._fronts = Fronts(engine, self._seats, self._tool, node_did, bind_address)
 
-    def seat(self, request: ExecutionRequest, network: str) -> Seat:
-        """Return the place of an execution in the deployment's network."""
-        naming, deployment_id = request.naming, request.deployment_id
-        if naming is None or request.network_of:
-            return Seat(names_in(request))
-        if naming.fronted and self._tool.lacking(deployment_id):
-            # Each copy answers to the names itself, and the first one has the ports.
-            public = {port.public for port in request.ports}
-            others = (
-                one
-                for one in self._running(deployment_id).values()
-                if holder_of(one) != request.allocation_id
-            )
-            taken = any(port.get("PublicPort") in public for one in others for port in one["Ports"] or ())
-            note = f"it has no front, because {self._tool.lacking(deployment_id)}"
-            return Seat(names_in(request), publishes=not taken, notes=(note,))
-        seat = self._seats.take(
-            deployment_id,
-            network,
-            holder=request.allocation_id,
-            key=naming.key,
-            names=naming.names,
-            container=container_name(self._node_did, request.execution_id),
+    def admit(self, request: ExecutionRequest) -> None:
+        """Raise ExecutorError if the execution is certain not to get one of its networks."""
+        networks = (place.network for place in attachments_of(request.params))
+        self._bridges.admit(
+            request.network_of or request.deployment_id, networks, guest=request.of_other_site
         )
-        return replace(seat, publishes=not naming.fronted)
+
+    def seat(self, request: ExecutionRequest) -> Seat:
+        """Return the place of an execution in its networks, which are made if need be."""
+        naming, deployment_id = None if request.network_of else request.naming, request.deployment_id
+        places = attachments_of(request.params)
+        # Chosen subnets come first, or a network with any subnet could take their addresses.
+        for network in dict.fromkeys(place.network for place in request.chosen):
+            with suppress(ExecutorError):  # its members hear the reason
+                self._bridge(request, network)
+        lacking = self._tool.lacking(deployment_id) if naming and naming.fronted else ""
+        first, *others = (self._seat(request, place, None if lacking else naming) for place in places)
+        seat = replace(first, others=tuple(others))
+        if not lacking:
+            return replace(seat, publishes=not (naming and naming.fronted))
+        # Each copy answers to the names itself, and the first one has the ports.
+        public = {port.public for port in request.ports}
+        copies = (
+            one for one in self._running(deployment_id).values() if holder_of(one) != request.allocation_id
+        )
+        taken = any(port.get("PublicPort") in public for one in copies for port in one["Ports"] or ())
+        return replace(seat, publishes=not taken, notes=(f"it has no front, because {lacking}",))
+
+    def _bridge(self, request: ExecutionRequest, network: Network) -> Bridge:
+        deployment_id = request.network_of or request.deployment_id
+        return self._bridges.ensure(deployment_id, network, guest=request.of_other_site)
+
+    def _seat(self, request: ExecutionRequest, place: Attachment, naming: Naming | None) -> Seat:
+        """Return its place in one network. Without a `naming` it has all its names at once."""
+        bridge = self._bridge(request, place.network)
+        if naming:
+            wish = Seat(naming.names_in(place), place.address, naming.key)
+        else:
+            wish = Seat((*names_in(request), *place.aliases), place.address, network=bridge.name)
+            if not place.network.subnet:
+                return wish  # the engine has addresses of its own there
+        return self._seats.take(
+            bridge,
+            wish,
+            holder=request.allocation_id,
+            container=container_name(self._node_did, request.execution_id),
+            fixed=[one.address for one in request.chosen if one.address and one.network == place.network],
+        )
 
     def gap(self, request: ExecutionRequest) -> str:
         """Return why this machine cannot pass the names of a running container to its successor, or ""."""
@@ -77,8 +110,8 @@ class Keeper:
             alone = len(running) < 2
             if (naming.fronted or not alone) and self._tool.lacking(deployment_id):
                 return "this machine cannot pass a name on to another container"
-            page = self._seats.page(deployment_id, self._networks.name(deployment_id))
-        if alone or page.range or naming.fronted:
+            page = self._seats.page(self._bridges.named(deployment_id, ""))
+        if alone or page.range or naming.fronted or all(place.network.key for place in naming.places):
             return ""
         return "its network has no fixed addresses until the deployment has been stopped once"
 
@@ -86,23 +119,34 @@ class Keeper:
         """Make the fronts, the names and the former addresses of the names what the layout says."""
         with self._engine.errors("arranging the deployment's names"):
             faults = self._have_fronts(deployment_id, layout)
-            running, network = self._running(deployment_id), self._networks.name(deployment_id)
+            running = self._running(deployment_id)
             for front in (front for front in layout.fronts if front.id in running):
-                addresses = (state.address(running[key]) for key in front.targets if key in running)
-                self._fronts.point(running[front.id]["Id"], sorted(filter(None, addresses)))
-            page = self._seats.page(deployment_id, network) if running else Page()
-            names = {**layout.names, **{front.id: front.names for front in layout.fronts}}
-            for entry in page.entries:
-                if entry.named_at is None and entry.holder in names and entry.holder in running:
-                    container = running[entry.holder]["Id"]
-                    self._seats.name(deployment_id, network, entry, container, names[entry.holder])
-            with self._seats.book.changing(deployment_id) as page:
-                started = ((one["Labels"].get(KEY, ""), one["Created"]) for one in running.values())
-                page.prune({*layout.live, *running}, started, time.time())
-            for key in {entry.key for entry in page.entries}:
-                self._inherit(deployment_id, page, key, running)
+                network = self._bridges.named(deployment_id, front.network.key).name
+                targets = (state.addresses(running[key]) for key in front.targets if key in running)
+                self._fronts.point(
+                    running[front.id]["Id"], sorted(one[network] for one in targets if network in one)
+                )
+            bridges = self._bridges.tidy(deployment_id, layout.networks)
+            pages = {bridge: self._give_names(bridge, layout, running) for bridge in bridges}
+            heirs: dict[str, dict[Bridge, Inheritance]] = {}
+            for bridge, page in pages.items():
+                for one in _inheritances(page, running):
+                    heirs.setdefault(one.heir.holder, {})[bridge] = one
+            for holder, inherited in heirs.items():
+                self._inherit(deployment_id, running[holder], inherited)
         if faults:
             raise faults[0]
+
+    def _give_names(self, bridge: Bridge, layout: Layout, running: Mapping[str, Listed]) -> Page:
+        """Give the containers in a network the names that were withheld. Return the addresses that still matter."""
+        names = layout.names_in(bridge.key)
+        for entry in self._seats.page(bridge).entries if running else ():
+            if entry.named_at is None and entry.holder in names and entry.holder in running:
+                self._seats.name(bridge, entry, running[entry.holder]["Id"], names[entry.holder])
+        with self._seats.book.changing(bridge.page) as page:
+            started = ((one["Labels"].get(KEY, ""), one["Created"]) for one in running.values())
+            page.prune({*layout.live, *running}, started, time.time())
+        return page
 
     def _have_fronts(self, deployment_id: str, layout: Layout) -> list[ExecutorError]:
         """Have the fronts of the layout and no others. Return the faults of those that do not start."""
@@ -113,33 +157,36 @@ class Keeper:
             else:
                 self._fronts.remove(one["Id"])
         for front in missing.values() if missing and not self._tool.lacking(deployment_id) else ():
+            if front.network.subnet and not front.targets:
+                continue  # an instance makes that network, and tells which of its addresses are fixed
             try:
-                self._fronts.create(deployment_id, self._networks.ensure(deployment_id), front)
+                self._fronts.create(self._bridge_of(deployment_id, front), front)
             except ExecutorError as fault:
                 faults.append(fault)
         return faults
 
-    def _inherit(self, deployment_id: str, page: Page, key: str, running: Mapping[str, Listed]) -> None:
-        """Let one container that has some names answer to their former addresses which no running one has.
+    def _bridge_of(self, deployment_id: str, front: Front) -> Bridge:
+        if front.network.subnet:
+            return self._bridges.named(deployment_id, front.network.key)
+        return self._bridges.ensure(deployment_id, front.network, guest=True)
 
-        While several have the names, that stays the one which has done so before.
-        """
-        named = [entry for entry in page.named(key) if entry.holder in running]
-        heir = next((entry for entry in named if entry.told or len(named) == 1), None)
-        if heir is None or not _has_neighbours(key, running):
+    def _inherit(
+        self, deployment_id: str, container: Listed, inherited: Mapping[Bridge, Inheritance]
+    ) -> None:
+        """Let a container answer to the former addresses of its names, in all its networks at once."""
+        own = {address: one.heir.address for one in inherited.values() for address in one.former}
+        told = " ".join([*container["Names"], container["Id"], *own]) if own else ""
+        if all(one.heir.told == told for one in inherited.values()) or self._tool.lacking(deployment_id):
             return
-        container = running[heir.holder]
-        former = [entry.address for entry in page.named(key) if entry not in named]
-        told = " ".join([*container["Names"], container["Id"], *former]) if former else ""
-        if told != heir.told and not self._tool.lacking(deployment_id):
-            steps = ("accept", former, heir.address), ("announce", former)
-            if FRONT in container["Labels"]:
-                self._tool.inside(container["Id"], steps[1])
-            else:
-                self._tool.beside(deployment_id, container["Id"], *steps)
-            with self._seats.book.changing(deployment_id) as page:
-                for entry in page.named(key):
-                    entry.told = told if entry.address == heir.address else ""
+        steps = ("accept", own), ("announce", list(own))
+        if FRONT in container["Labels"]:
+            self._tool.inside(container["Id"], steps[1])
+        else:
+            self._tool.beside(deployment_id, container["Id"], *steps)
+        for bridge, one in inherited.items():
+            with self._seats.book.changing(bridge.page) as page:
+                for entry in page.named(one.heir.key):
+                    entry.told = told if entry.address == one.heir.address else ""
 
     def drain(self, document: Mapping[str, Any], within_s: float, alive: Callable[[], None]) -> None:
         """Pass the new connections of an inspected container to its heir, and wait until the open ones are idle."""
@@ -151,22 +198,26 @@ class Keeper:
         if self._tool.lacking(deployment_id) or document["HostConfig"]["NetworkMode"] == HOST_NETWORK:
             time.sleep(least_s)
             return
-        page, steps = self._seats.book.read(deployment_id), list[Step]()
         with self._engine.errors("passing its connections on"):
-            running, own = self._running(deployment_id), page.of(holder)
-            named = page.named(own.key) if own and own.named_at is not None else []
-            heirs = [entry for entry in named if entry.holder in running and entry is not own]
-            if heirs and _has_neighbours(heirs[-1].key, running):
-                heir, container = heirs[-1], running[heirs[-1].holder]
-                if FRONT not in container["Labels"]:
-                    self._tool.beside(
-                        deployment_id,
-                        container["Id"],
-                        ("accept", [entry.address for entry in named if entry is not heir], heir.address),
-                    )
-                steps.append(("relay", heir.address))
+            heirs = self._prepare_heirs(deployment_id, holder)
+        steps: list[Step] = [("relay", heirs)] if heirs else []
         steps.append(("drain", least_s, NUMBERS.allocation_drain_quiet_s, within_s))
         self._tool.beside(deployment_id, document["Id"], *steps, alive=alive)
+
+    def _prepare_heirs(self, deployment_id: str, holder: str) -> dict[str, str]:
+        """Let the heirs of a leaving instance accept its addresses. Return the heir's address for each of them."""
+        running, by_heir = self._running(deployment_id), dict[str, dict[str, str]]()
+        for bridge in self._bridges.of(deployment_id):
+            own = (page := self._seats.book.read(bridge.page)).of(holder)
+            named = page.named(own.key) if own and own.named_at is not None else []
+            heirs = [entry for entry in named if entry.holder in running and entry is not own]
+            if heirs and _has_neighbours((heir := heirs[-1]).key, running):
+                passed = {entry.address: heir.address for entry in named if entry is not heir}
+                by_heir.setdefault(heir.holder, {}).update(passed)
+        for heir_id, passed in by_heir.items():
+            if FRONT not in running[heir_id]["Labels"]:
+                self._tool.beside(deployment_id, running[heir_id]["Id"], ("accept", passed))
+        return {address: target for passed in by_heir.values() for address, target in passed.items()}
 
     def listening(self, document: Mapping[str, Any]) -> frozenset[str] | None:
         """Return the ports at which others can reach an inspected container; None if that cannot be found out."""
@@ -185,12 +236,11 @@ class Keeper:
         shown = ("show", [f"/proc/net/{name}" for name in SOCKETS])
         return open_ports(self._tool.beside(deployment_id, document["Id"], shown))
 
-    @contextmanager
-    def clearing(self, deployment_id: str) -> Iterator[None]:
-        """Remove the fronts of an ended deployment, and forget its addresses once the block has freed its network."""
+    def clear(self, deployment_id: str) -> None:
+        """Remove the fronts and the networks of an ended deployment, and then forget its addresses."""
         with self._engine.errors("removing the deployment's fronts"):
             self._have_fronts(deployment_id, Layout())
-        yield
+        self._bridges.remove(deployment_id)
         self._seats.book.drop(deployment_id)
 
     def _listed(self, deployment_id: str) -> list[Listed]:
@@ -200,6 +250,15 @@ class Keeper:
     def _running(self, deployment_id: str) -> dict[str, Listed]:
         found = self._listed(deployment_id)
         return {holder_of(one): one for one in found if one["State"] == "running" and holder_of(one)}
+
+
+def _inheritances(page: Page, running: Mapping[str, Listed]) -> Iterator[Inheritance]:
+    """Yield one running container for each set of names. While several have them, the earlier heir stays it."""
+    for key in sorted({entry.key for entry in page.entries}):
+        named = [entry for entry in page.named(key) if entry.holder in running]
+        heir = next((entry for entry in named if entry.told or len(named) == 1), None)
+        if heir is not None and _has_neighbours(key, running):
+            yield Inheritance(heir, [entry.address for entry in page.named(key) if entry not in named])
 
 
 def _has_neighbours(key: str, running: Mapping[str, Listed]) -> bool:

@@ -138,10 +138,13 @@ def balance(targets: list[str]) -> None:
                 _ask(NETFILTER, [_netfilter(TRACKING, 2, ACK, _nested(1, found[1]))])
 
 
-def accept(addresses: list[str], own: str) -> None:
-    """Treat what arrives for these addresses as if it were for the `own` one, on which alone a service may listen."""
-    destination = _step("payload", _numbered(1, 1, 16, 4))
-    rules = [destination + _equals(socket.inet_aton(address)) + _translate(own) for address in addresses]
+def _arrives_for(address: str) -> bytes:
+    return _step("payload", _numbered(1, 1, 16, 4)) + _equals(socket.inet_aton(address))
+
+
+def accept(own: dict[str, str]) -> None:
+    """Treat what arrives for each address as if it were for the `own` one, on which alone a service may listen."""
+    rules = [_arrives_for(address) + _translate(target) for address, target in own.items()]
     _load("dms_heir", *_chain("dms_heir", "nat", PREROUTING, -100, *rules))
 
 
@@ -164,8 +167,8 @@ def announce(addresses: list[str]) -> None:
                     link.sendto(head + address + bytes(6) + address, (name, 0x806, 0, 0, b"\xff" * 6))
 
 
-def relay(heir: str) -> None:
-    """Pass the packets of new TCP connections on to the heir, which has to `accept` them.
+def relay(heirs: dict[str, str]) -> None:
+    """Pass the packets of new TCP connections to each address on to its heir, which has to `accept` them.
 
     They are not translated, and the heir answers directly. So these connections outlive this container.
     """
@@ -182,14 +185,16 @@ def relay(heir: str) -> None:
     key = _step("payload", _numbered(8, 1, 12, 4)) + _step("payload", _numbered(9, 2, 0, 4))
     drop = _step("immediate", _attribute(1, 0), _nested(2, _nested(2, _attribute(1, 0))))
     note = tcp + opens + key + _step("dynset", _numbered(flows, 1, 0, 8))
-    move = (
-        tcp + key + _step("lookup", _numbered(flows, 8)) + _address(heir) + _step("dup", _numbered(1)) + drop
-    )
+    noted = tcp + key + _step("lookup", _numbered(flows, 8))
+    moves = [
+        noted + _arrives_for(address) + _address(heir) + _step("dup", _numbered(1)) + drop
+        for address, heir in heirs.items()
+    ]
     described = _numbered(table, flows, 0x20, 0, 8) + _nested(9, _attribute(1, 1 << 20)) + _attribute(10, 1)
     _load(
         table,
         _netfilter(TABLES, NEW_SET, CREATE, described),
-        *_chain(table, "filter", PREROUTING, -300, note, move),
+        *_chain(table, "filter", PREROUTING, -300, note, *moves),
     )
 
 

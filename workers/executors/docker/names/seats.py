@@ -1,4 +1,4 @@
-"""Gives a new container its place in the deployment's network, and its names when it is ready for them."""
+"""Gives a new container its place in the deployment's networks, and its names when it is ready for them."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from typing import Any
 
 from docker.errors import NotFound
 
-from workers.executors.base import LABEL
+from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
+from workers.executors.docker.names.separate import RANGE, Bridge
 from workers.executors.docker.names.subnets import halves
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.seat import KEY, Seat, aliases
@@ -27,6 +28,10 @@ def holder_of(container: Listed) -> str:
     return str(labels.get(FRONT) or labels.get(f"{LABEL}.allocation", ""))
 
 
+def _pools(network: Mapping[str, Any]) -> Sequence[Mapping[str, str]]:
+    return (network.get("IPAM") or {}).get("Config") or ()
+
+
 class Seats:
     """The addresses and names of one node's containers. `home` is DMS_HOME."""
 
@@ -34,52 +39,65 @@ class Seats:
         self._engine = engine
         self.book = Book(home / "work" / "addresses", home / "run" / "docker-addresses.lock")
 
-    def page(self, deployment_id: str, network: str) -> Page:
-        """Return the addresses of the deployment in the network of this name."""
-        return self._page(deployment_id, self._network(network))
+    def page(self, bridge: Bridge) -> Page:
+        """Return the addresses in a network."""
+        return self._page(bridge, self._network(bridge.name))
 
-    def _page(self, deployment_id: str, found: Mapping[str, Any]) -> Page:
+    def _page(self, bridge: Bridge, found: Mapping[str, Any]) -> Page:
         network = str(found.get("Id", ""))  # one that was made again has the same name, and other addresses
-        if (page := self.book.read(deployment_id)).network == network:
+        if (page := self.book.read(bridge.page)).network == network:
             return page
-        pools = (found.get("IPAM") or {}).get("Config") or ()
-        subnet = next((one["Subnet"] for one in pools if "." in one.get("IPRange", "")), "")
+        subnet = next((one["Subnet"] for one in _pools(found) if "." in one.get("IPRange", "")), "")
+        addresses = (found.get("Labels") or {}).get(RANGE) or (subnet and halves(IPv4Network(subnet))[1])
         # After a restore the file is gone, and the containers are not.
         there = (
             self._engine.client().containers(filters={"network": network}) if found.get("Containers") else ()
         )
-        with self.book.changing(deployment_id) as page:
+        with self.book.changing(bridge.page) as page:
             if page.network != network:
-                page.network, page.range = network, subnet and halves(IPv4Network(subnet))[1]
+                page.network, page.range = network, addresses
                 page.entries = [
-                    Entry(holder_of(one), one["Labels"][KEY], state.address(one), one["Created"])
+                    Entry(holder_of(one), one["Labels"][KEY], address, one["Created"])
                     for one in there
-                    if KEY in one["Labels"]
+                    if KEY in one["Labels"] and (address := state.addresses(one).get(bridge.name))
                 ]
             return page
 
     def take(
-        self, deployment_id: str, network: str, *, holder: str, key: str, names: Sequence[str], container: str
+        self, bridge: Bridge, wish: Seat, *, holder: str, container: str, fixed: Sequence[str] = ()
     ) -> Seat:
-        """Return the address of the container that is called `container`, and those `names` that it may have now."""
-        found = self._network(network)
-        self._page(deployment_id, found)
+        """Return the address of the container that is called `container`, and those names that it may have now.
+
+        `wish` has all its names, and its address if that is fixed. `fixed` has the fixed addresses of the deployment.
+        """
+        found = self._network(bridge.name)
+        self._page(bridge, found)
         ends = (found.get("Containers") or {}).values()
         used = {end["IPv4Address"].partition("/")[0] for end in ends if end["Name"] != container}
-        with self.book.changing(deployment_id) as page:
-            entry = page.take(holder, key, used, time.time())
+        if wish.address and wish.address in used:
+            detail = (
+                f"another container of the deployment has the address {wish.address}; stop that one first"
+            )
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True)
+        used.update(one["Gateway"] for one in _pools(found) if one.get("Gateway"))
+        with self.book.changing(bridge.page) as page:
+            page.fixed = sorted(fixed) or page.fixed
+            if wish.address:
+                entry: Entry | None = page.fix(holder, wish.key, wish.address, time.time())
+            else:
+                entry = page.take(holder, wish.key, used, time.time())
         if entry is None:
-            return Seat(tuple(names))
-        return Seat(() if entry.named_at is None else tuple(names), entry.address, key)
+            return Seat(wish.names, network=bridge.name)
+        return Seat(
+            () if entry.named_at is None else wish.names, entry.address, wish.key, network=bridge.name
+        )
 
-    def name(
-        self, deployment_id: str, network: str, entry: Entry, container: str, names: Sequence[str]
-    ) -> None:
+    def name(self, bridge: Bridge, entry: Entry, container: str, names: Sequence[str]) -> None:
         """Give a running container its names.
 
         The engine can do so only by connecting it again. It keeps its address, so its connections survive.
         """
-        client = self._engine.client()
+        client, network = self._engine.client(), bridge.name
         found = client.inspect_container(container)
         end = found["NetworkSettings"]["Networks"].get(network)
         if end is None or not set(aliases(names)) <= set(end.get("Aliases") or ()):
@@ -89,7 +107,7 @@ class Seats:
             client.connect_container_to_network(
                 container, network, ipv4_address=entry.address, aliases=aliases(names), links=links
             )
-        with self.book.changing(deployment_id) as page:
+        with self.book.changing(bridge.page) as page:
             if own := page.of(entry.holder):
                 own.named_at = time.time()
 

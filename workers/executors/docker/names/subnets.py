@@ -45,6 +45,11 @@ def halves(subnet: IPv4Network) -> tuple[str, str]:
     return str(engines), str(nodes)
 
 
+def own_pool() -> IPv4Network:
+    """Return the addresses that the node's owner has set aside, beyond those of the engine."""
+    return IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
+
+
 class Subnets:
     """The free subnets of one engine. `create` makes a network wherever the engine likes, and returns its id."""
 
@@ -55,8 +60,8 @@ class Subnets:
 
     def free(self, refused: Iterable[IPv4Network], begin: int) -> IPv4Network | None:
         """Return a subnet that nothing has. Nodes that share the engine choose at once, each from its own `begin`."""
-        networks = [one for network in self._engine.client().networks() for one in _subnets(network)]
-        taken = [*refused, *networks, *_of_machine()]
+        networks = [one for network in self._engine.client().networks() for one in subnets_of(network)]
+        taken = [*refused, *networks, *of_machine()]
         # The choice of a range holds while it has networks. Later a new route may lead there.
         in_use = self._range if self._range and any(map(self._range.overlaps, networks)) else None
         if in_use and (found := free_subnet(in_use, PREFIX, taken)):
@@ -64,8 +69,7 @@ class Subnets:
         self._range = self._engines_choice()
         if self._range and (found := free_subnet(self._range, PREFIX, taken)):
             return found
-        pool = IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
-        return free_subnet(pool, POOL_PREFIX, taken, begin=begin)
+        return free_subnet(own_pool(), POOL_PREFIX, taken, begin=begin)
 
     def _engines_choice(self) -> IPv4Network | None:
         """Return a free range; None if the engine has given out all of its own, which are about thirty."""
@@ -78,17 +82,19 @@ class Subnets:
                     return None
                 raise
             with suppress(NotFound):  # the sweep may have removed it already
-                found = _subnets(client.inspect_network(made))
+                found = subnets_of(client.inspect_network(made))
                 client.remove_network(made)
                 return next(iter(found), None)
 
 
-def _subnets(network: Mapping[str, Any]) -> list[IPv4Network]:
+def subnets_of(network: Mapping[str, Any]) -> list[IPv4Network]:
+    """Return the IPv4 subnets of a network of the engine."""
     pools = (network.get("IPAM") or {}).get("Config") or ()
     return [IPv4Network(one["Subnet"], strict=False) for one in pools if "." in str(one.get("Subnet", ""))]
 
 
-def _of_machine() -> list[IPv4Network]:
+def of_machine() -> list[IPv4Network]:
+    """Return the subnets of the machine's links."""
     entries = (entry for addresses in psutil.net_if_addrs().values() for entry in addresses)
     return [
         IPv4Network(f"{entry.address}/{entry.netmask}", strict=False)

@@ -28,7 +28,7 @@ PROGRAM: Final = Path(__file__).with_name("program.py").read_text(encoding="utf-
 RAM_BYTES: Final = 64 << 20
 FIRST_LOOK_S, LAST_LOOK_S = 0.03, 0.25
 # Every feature of the kernel that the program needs. The address is one for documentation, and gets no packet.
-PROBE: Final = (("balance", ["192.0.2.1"]), ("relay", "192.0.2.1"), ("drain", 0, 0, 1))
+PROBE: Final = (("balance", ["192.0.2.1"]), ("relay", {"192.0.2.2": "192.0.2.1"}), ("drain", 0, 0, 1))
 
 
 class Failed(ExecutorError):

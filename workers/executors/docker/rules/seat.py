@@ -1,4 +1,4 @@
-"""The place of a container in its deployment's network: its address, its names and its public ports."""
+"""The place of a container in its deployment's networks: its address, its names and its public ports."""
 
 from __future__ import annotations
 
@@ -16,18 +16,23 @@ HOSTNAME_MAX = 63
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """The `names` that a container has from its start. Without an `address`, the engine chooses one."""
+    """The `names` that a container has from its start. Without an `address`, the engine chooses one.
+
+    `network` is the engine's name. The seat in a container's first network holds those in its `others`.
+    """
 
     names: tuple[str, ...]
     address: str = ""
     key: str = ""
     publishes: bool = True
     notes: tuple[str, ...] = ()
+    network: str = ""
+    others: tuple[Seat, ...] = ()
 
     @property
     def labels(self) -> dict[str, str]:
         """The labels by which the node finds the seat again."""
-        return {KEY: self.key} if self.address else {}
+        return next(({KEY: one.key} for one in (self, *self.others) if one.address), {})
 
     @property
     def endpoint(self) -> dict[str, Any]:
@@ -50,7 +55,9 @@ def aliases(names: Iterable[str]) -> list[str]:
 def hostname(request: ExecutionRequest, seat: Seat) -> str:
     """Return the container's hostname. The engine resolves it, too, so it is none of the names that are withheld."""
     name = str(request.params.get("hostname") or request.dns_name.split(".")[0])[:HOSTNAME_MAX]
-    withheld = name in aliases(names_in(request)) and name not in aliases(seat.names)
+    withheld = name in aliases(names_in(request)) and any(
+        name not in aliases(one.names) for one in (seat, *seat.others)
+    )
     return f"{name[: HOSTNAME_MAX - 7]}-{request.execution_id[:6]}" if withheld else name
 
 

@@ -35,10 +35,18 @@ def moment(text: str) -> datetime | None:
     return datetime.fromisoformat(f"{match[1]}{(match[2] or '.0')[:7]:0<7}{zone}").astimezone(UTC)
 
 
-def address(document: Mapping[str, Any]) -> str:
-    """Return the container's first network address. The engine's lists and inspections both hold it."""
+def addresses(document: Mapping[str, Any]) -> dict[str, str]:
+    """Return the container's addresses by the names of its networks. The engine's lists and inspections hold them."""
     networks = (document.get("NetworkSettings") or {}).get("Networks") or {}
-    return next((str(net["IPAddress"]) for net in networks.values() if net.get("IPAddress")), "")
+    return {name: str(end["IPAddress"]) for name, end in networks.items() if end.get("IPAddress")}
+
+
+def address(document: Mapping[str, Any]) -> str:
+    """Return the container's address in the network in which it was created, or else in any."""
+    found = addresses(document)
+    return found.get((document.get("HostConfig") or {}).get("NetworkMode", "")) or next(
+        iter(found.values()), ""
+    )
 
 
 def exposed(document: Mapping[str, Any]) -> tuple[int, ...]:

@@ -1,0 +1,206 @@
+"""Deployments with several networks on the real engine: who finds whom, updates, fronts, subnets and their end."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+import pytest
+from docker import APIClient, DockerClient
+
+from deployments.ensemble.members.container import KEEP
+from deployments.ensemble.members.networks import IN_NETWORKS
+from deployments.models import Deployment
+from deployments.services.stop import stop_ask
+from tests.integration.docker_rig import Rig
+from tests.integration.test_take_over import (
+    CHECK,
+    PORTS,
+    Shop,
+    image,
+    running,
+    shop,
+    version_at,
+    visited,
+    web,
+)
+from tests.integration.turns import site
+from tests.support import versions
+from workers.allocation import reconciliation
+from workers.executors.base import ExecutionRequest, ExecutorError, State
+from workers.executors.docker import DockerExecutor
+from workers.executors.docker.names import routes
+from workers.executors.docker.names.subnets import subnets_of
+
+__all__ = ["image", "shop", "site"]
+
+Tree = dict[str, Any]
+FRONT, BACK = {"name": "front"}, {"name": "back", "internal": True}
+# Names that the engine does not know go to the container's own loopback.
+QUIET = {"dns": ["127.0.0.1"], "dns_opt": ["timeout:1", "attempts:1"]}
+
+
+def inside(*networks: Tree, **more: Any) -> Tree:
+    return {IN_NETWORKS: list(networks), **QUIET, **more}
+
+
+def proxy(*networks: Tree) -> Tree:
+    return running(*versions.PROXY, depends_on=["web"], execution=inside(*networks))
+
+
+def chosen(number: int, **more: Any) -> Tree:
+    """Return a network with a subnet. Each test has a number of its own, because tests share the engine."""
+    return {"name": "fixed", "subnet": f"10.213.{number}.0/24", **more}
+
+
+def networks_of(engine: DockerClient, deployment_id: str) -> list[str]:
+    found = engine.api.networks(filters={"label": [f"dms.deployment={deployment_id}", "dms.network"]})
+    return sorted(one["Labels"]["dms.network"].partition("-")[0] for one in found)
+
+
+def sleeper(rig: Rig, *networks: Tree, **changes: Any) -> ExecutionRequest:
+    return rig.request("sleep", "600", params=inside(*networks), **changes)
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("image")
+def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
+    both = {"execution": inside(FRONT, BACK | {"aliases": ["office"]}), "healthcheck": CHECK}
+    others = {"outer": proxy(FRONT), "inner": proxy(BACK)}
+    shop.deploy(web=web("v1", **both), **others)
+    for name in others:
+        shop.site.until(lambda name=name: version_at(shop.inner(name)) == "v1", "the first answer")
+    with visited(shop.inner("outer")) as outer, visited(shop.inner("inner")) as inner:
+        shop.apply(web=web("v2", 1, **both), **others)
+        shop.successor()
+        shop.settled()
+    assert set(outer) == set(inner) == {"v1", "v2"}, (outer, inner)
+    assert shop.resolved("web", by="outer") == {shop.row("web").priv_addr}
+    assert (
+        shop.resolved("office", by="inner") == shop.resolved("web", by="inner") != {shop.row("web").priv_addr}
+    )
+    assert "socket.gaierror:" in shop.resolved("office", by="outer") & shop.resolved("inner", by="outer")
+
+    shop.apply(web=web("v2", execution=inside(FRONT), healthcheck=CHECK), outer=proxy(FRONT))
+    shop.settled()
+    reconciliation.compare(shop.site.node)
+    assert networks_of(shop.engine, shop.deployment.pk) == ["front"]
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("image")
+@pytest.mark.long
+def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop):
+    shop.ports, back = PORTS[:1], chosen(240, internal=True)
+    both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}
+    inner = proxy(back | {"address": "10.213.240.2"})
+    shop.deploy(web=web("v1", **both), inner=inner)
+    reconciliation.compare(shop.site.node)
+    assert [len(one.attrs["NetworkSettings"]["Networks"]) for one in shop.fronts()] == [1, 1]
+    assert shop.resolved("office", by="inner") == shop.resolved("web", by="inner")
+    assert shop.row("inner").priv_addr == "10.213.240.2"
+    shop.site.until(lambda: version_at(shop.inner("inner")) == "v1", "the first answer")
+    with visited(shop.public("web-1")) as outside, visited(shop.inner("inner")) as behind:
+        shop.apply(web=web("v2", **both), inner=inner)
+        shop.successor()
+        shop.settled()
+    assert set(outside) == set(behind) == {"v1", "v2"}, (outside, behind)
+
+    stop_ask(shop.deployment, "enough")
+    shop.site.until(lambda: Deployment.objects.get(pk=shop.deployment.pk).completed_at is not None, "its end")
+    reconciliation.compare(shop.site.node)
+    assert (shop.fronts(), networks_of(shop.engine, shop.deployment.pk)) == ([], [])
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.usefixtures("image")
+def test_a_fixed_address_is_kept_free_and_its_old_instance_ends_first(shop: Shop):
+    first = web("first", execution=inside(chosen(241)))
+    fixed = {"execution": inside(chosen(241, address="10.213.241.2")), "depends_on": ["first"]}
+    shop.deploy(first=first, web=web("v1", **fixed))
+    old = shop.row("web")
+    shop.apply(first=first, web=web("v2", **fixed))
+    shop.settled()
+    old.refresh_from_db()
+    new = shop.row("web")
+    assert (shop.row("first").priv_addr, new.priv_addr) == ("10.213.241.3", "10.213.241.2")
+    assert old.ended_at and new.started_at and old.ended_at < new.started_at
+
+
+def test_a_subnet_takes_nothing_from_the_machine_or_from_another_deployment(
+    rig: Rig, other: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch, tmp_path
+) -> None:
+    other.docker.start(sleeper(other, chosen(242)))
+    tables = tmp_path / "fib_trie"
+    tables.write_text("Id 52:\n  |-- 10.213.243.7\n     /32 universe UNICAST\n")
+    monkeypatch.setattr(routes, "TABLES", tables)
+    for network, guest, why in (
+        (chosen(242), False, "overlaps 10.213.242.0/24 of the network dms-"),
+        (chosen(242), True, "overlaps another network on this machine"),
+        (chosen(243), False, "overlaps 10.213.243.7/32, which this machine uses"),
+        (chosen(243), True, "overlaps addresses that this machine uses"),
+        ({"name": "fixed", "subnet": "10.99.0.0/24"}, True, "only a /24 or less within 10.213.0.0/16"),
+    ):
+        for step in (rig.docker.prepare, rig.docker.start):
+            with pytest.raises(ExecutorError, match=f"the network fixed cannot have the subnet .*{why}"):
+                step(sleeper(rig, network, of_other_site=guest))
+    assert networks_of(docker_client, rig.deployment) == []
+    address = rig.docker.start(sleeper(rig, chosen(244), of_other_site=True)).priv_addr
+    assert address == "10.213.244.2"
+
+
+def test_a_network_that_waits_for_a_deployment_makes_room_for_a_subnet(
+    rig: Rig, docker_client: DockerClient
+) -> None:
+    spare = rig.docker._networks.ensure("ended")
+    (subnet,) = subnets_of(docker_client.api.inspect_network(spare))
+    rig.docker.remove_deployment("ended")
+    started = rig.docker.start(sleeper(rig, {"name": "fixed", "subnet": str(subnet)}))
+    assert IPv4Address(started.priv_addr) in IPv4Network(subnet)
+
+
+def test_a_network_changes_its_settings_only_when_nothing_runs_in_it(rig: Rig) -> None:
+    old, new = sleeper(rig, chosen(245)), sleeper(rig, chosen(245, internal=True))
+    rig.docker.start(old)
+    with pytest.raises(ExecutorError, match="stop the deployment for this change"):
+        rig.docker.prepare(new)
+    rig.docker.stop(old.execution_id, 0)
+    assert rig.docker.start(new).state is State.RUNNING
+
+
+def test_a_start_that_died_between_two_networks_is_finished_by_the_next_worker(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def die(*_: object, **__: object) -> None:
+        raise SystemExit
+
+    request = sleeper(rig, FRONT, {"name": "default"}, BACK)
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(APIClient, "connect_container_to_network", die)
+        rig.docker.start(request)
+    assert DockerExecutor(rig.node, rig.home).start(request).state is State.RUNNING
+    (made,) = docker_client.api.containers(filters={"label": f"dms.node={rig.node}"})
+    assert len(made["NetworkSettings"]["Networks"]) == 3
+
+
+def test_a_kept_container_starts_again_in_networks_that_were_removed(
+    rig: Rig, docker_client: DockerClient
+) -> None:
+    params = inside(BACK, {"name": "default"}, chosen(246, address="10.213.246.9")) | {KEEP: True}
+    script = "echo again >> /runs; wc -l < /runs; grep -c eth /proc/net/dev; grep -c 246.9 /etc/hosts"
+    first = rig.request("sh", "-c", script, params=params)
+    rig.docker.start(first)
+    rig.ended(first.execution_id)
+    rig.docker.remove_deployment(rig.deployment, [first.allocation_id])
+    assert networks_of(docker_client, rig.deployment) == []
+    assert rig.run("sh", "-c", script, params=params, attempt=2)[1].split() == ["2", "3", "1"]
+
+
+def test_a_one_off_finds_only_the_services_in_its_networks(rig: Rig) -> None:
+    page = "mkdir /www; echo served > /www/index.html; exec httpd -f -p 80 -h /www"
+    for name, network in (("db", chosen(247, internal=True)), ("web", FRONT)):
+        rig.start("sh", "-c", page, params=inside(network), dns_name=name, allocation_id=name)
+    look = "for i in $(seq 50); do wget -qO- http://db/ && break; sleep 0.1; done 2>/dev/null; wget -qO- http://web/"
+    params = inside(chosen(247, internal=True))
+    _, log = rig.run("sh", "-c", look, params=params, deployment_id="one-off", network_of=rig.deployment)
+    assert log.startswith("served\n") and "bad address" in log
