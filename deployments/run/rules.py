@@ -11,6 +11,7 @@ from capabilities.rules.refusal import Refusal, not_found
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.networks import IN_NETWORKS, OWN
+from deployments.ensemble.members.starting import PRE_START, PRE_STOP, TTY
 from deployments.ensemble.model import AllocationSpec, AllocationType, Ensemble, NodeSpec
 from deployments.ensemble.secrets import VARIABLES
 from deployments.ensemble.text.placeholders import SECRET, unescape
@@ -18,7 +19,10 @@ from deployments.ensemble.text.placeholders import SECRET, unescape
 # The key in the metadata of a one-off whose value is the id of the other deployment.
 RUN_OF: Final = "run_of"
 # The names, the address and the terminal of a service stay its own, and a task is neither kept nor restarted.
-_LEFT_OUT: Final = frozenset({"network_aliases", "mac_address", "restart_policy", "stdin_open", "tty", KEEP})
+# As in Compose, a one-off runs only the `post_start` hooks.
+_LEFT_OUT: Final = frozenset(
+    {"network_aliases", "mac_address", "restart_policy", "stdin_open", TTY, PRE_START, PRE_STOP, KEEP}
+)
 _NAME_LENGTH: Final = 59
 
 

@@ -19,10 +19,10 @@ SERVICE: Final = _names(
     depends_on deploy develop device_cgroup_rules devices dns dns_opt dns_search domainname entrypoint env_file
     environment expose extends external_links extra_hosts gpus group_add healthcheck hostname image init ipc isolation
     label_file labels links logging mac_address mem_limit mem_reservation mem_swappiness memswap_limit models
-    network_mode networks oom_kill_disable oom_score_adj pid pids_limit platform ports post_start pre_stop privileged
-    profiles provider pull_policy pull_refresh_after read_only restart runtime scale secrets security_opt shm_size
-    stdin_open stop_grace_period stop_signal storage_opt sysctls tmpfs tty ulimits use_api_socket user userns_mode uts
-    volumes volumes_from working_dir"""
+    network_mode networks oom_kill_disable oom_score_adj pid pids_limit platform ports post_start pre_start pre_stop
+    privileged profiles provider pull_policy pull_refresh_after read_only restart runtime scale secrets security_opt
+    shm_size stdin_open stop_grace_period stop_signal storage_opt sysctls tmpfs tty ulimits use_api_socket user
+    userns_mode uts volumes volumes_from working_dir"""
 )
 BUILD: Final = _names(
     """additional_contexts args cache_from cache_to context dockerfile dockerfile_inline entitlements extra_hosts

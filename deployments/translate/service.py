@@ -23,6 +23,7 @@ from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
 from deployments.translate.sizing import Sizing, read_sizing
+from deployments.translate.starting.hooks import read_hooks
 from deployments.translate.starting.order import Wait, read_depends_on
 from deployments.translate.starting.process import read_process
 from deployments.translate.storage.files import Carried
@@ -94,6 +95,8 @@ def read_service(
     service.notes.count(limits.PROJECT_COPIES, replicas, service.path, service.node.mark)
     volumes, inside = read_mounts(service, sources, carried)
     execution = _execution(name, service, sources.project, carried, contents, environ)
+    restarts = read_restarts(service, deploy)
+    execution |= read_hooks(service, environ, copies=replicas, restarts=restarts.policy != "no")
     node, spread = _place(service)
     found = Service(
         name=name,
@@ -101,7 +104,7 @@ def read_service(
         mark=service.node.mark,
         execution=execution | inside | {KEEP: True},
         sizing=read_sizing(service, deploy),
-        restarts=read_restarts(service, deploy),
+        restarts=restarts,
         ports=read_ports(service, replicas),
         volumes=volumes,
         health=read_health(service),

@@ -16,6 +16,7 @@ from deployments.allocation.services.lifecycle import (
 )
 from deployments.ensemble.document import volume_document
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
+from deployments.ensemble.members.starting import PRE_START
 from deployments.ensemble.model import AllocationSpec
 from deployments.image.kept import image_ran, image_to_run
 from deployments.models import Allocation, Deployment
@@ -93,6 +94,10 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         make=make_folders,
     )
     image = image_to_run(allocation)
+    personal = partial(as_person, allocation=allocation, mounts=mounted, home=settings.DMS_HOME.root)
+    params = personal(spec.execution.params)
+    if spec.executor == "docker" and PRE_START in params:  # their containers have the same folders
+        params = {**params, PRE_START: [personal(hook) for hook in params[PRE_START]]}
     return ExecutionRequest(
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
@@ -102,7 +107,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         node_did=allocation.node.identity.did,
         owner_did=allocation.keeper,
         type=allocation.type,
-        params=as_person(spec.execution.params, allocation, mounted, settings.DMS_HOME.root),
+        params=params,
         cpu_centicores=granted.cpu_centicores,
         ram_bytes=granted.ram_bytes,
         disk_bytes=granted.disk_bytes,

@@ -57,6 +57,7 @@ from node.workers.rules import on_worker_node
 from node.workers.stopping import leave_if_stopping
 from workers.allocation import names
 from workers.allocation.attempts import upcoming, upcoming_ended
+from workers.allocation.hooks import before_stop
 from workers.allocation.kept import measure_if_kept, remove_unless_kept
 from workers.allocation.preparation import prepare
 from workers.allocation.request import executor_of, request_of
@@ -270,6 +271,9 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
         # After the end of its lease there is no time for that.
         if handed := grace_s == usual_s and names.hand_over(allocation):
             allocation.renew(NUMBERS.step_lease_s + grace_s, progress="")
+        if grace_s == usual_s:
+            before_stop(allocation, executor, grace_s)
+            grace_s = stop_grace_s(allocation, timezone.now(), grace_s)
         execution = executor.stop(allocation.execution_id, grace_s)
         if handed:
             names.follow(allocation)  # at once: nothing answers at its address until then

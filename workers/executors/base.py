@@ -17,6 +17,7 @@ from typing import Any, Protocol
 
 from deployments.allocation.rules.names import Layout, Naming
 from deployments.ensemble.members.networks import Attachment
+from deployments.ensemble.members.starting import Hook
 from deployments.image.rules import Ran
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -266,6 +267,17 @@ class Executor(Protocol):
 
     def executions(self, node_did: str) -> list[Execution]:
         """Return all executions with the node's label, running or not."""
+
+    def before_stop(
+        self,
+        execution_id: str,
+        hooks: Sequence[Hook],
+        *,
+        within_s: float,
+        covers: Covers,
+        cancelled: Callable[[], bool],
+    ) -> str:
+        """Run hooks inside a running execution. Return why one has failed or was given up, or ""."""
 
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Ask the execution to end, and kill it after `grace_s`. Harmless when it has ended or is gone."""

@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 
 from deployments.allocation.rules.names import Layout
+from deployments.ensemble.members.starting import Hook
 from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
+from deployments.secret.rules.masking import Covers
 from workers.executors import commands
 from workers.executors.base import (
     Cause,
@@ -24,6 +26,18 @@ class Defaults(Executor):
 
     def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
         """Do nothing, because the executions have no volumes but those of the node."""
+
+    def before_stop(
+        self,
+        execution_id: str,
+        hooks: Sequence[Hook],
+        *,
+        within_s: float,
+        covers: Covers,
+        cancelled: Callable[[], bool],
+    ) -> str:
+        """Do nothing, because the executions have no hooks."""
+        return ""
 
     def gap(self, request: ExecutionRequest) -> str:
         """Return nothing, because the executions share nothing."""

@@ -17,11 +17,12 @@ from docker.errors import APIError, NotFound
 from capabilities.rules.full_disk import engine_root_note
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.rules.names import Layout
-from deployments.ensemble.members.starting import TTY
+from deployments.ensemble.members.starting import PRE_START, TTY, Hook, hooks_of
 from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.secret.rules.masking import Covers
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -42,6 +43,8 @@ from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Input
+from workers.executors.docker.hooks.rules import request_for
+from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REFERENCE
@@ -105,6 +108,7 @@ class DockerExecutor(Defaults):
             make_own=self._make_own_image,
         )
         self._preparations = Preparations(home / "work" / "prepared", self._forget)
+        self._hooks = Hooks(self._engine, node_did, home / "work" / "hooks")
         self._bind_address = bind_address
         self._meter = Meter(self._engine)
         self._external = ExternalContainers(self._engine)
@@ -131,6 +135,9 @@ class DockerExecutor(Defaults):
                 request, _ = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             request.ran(request.image)
             try_out(self._engine, request, self.driver, partial(self._images.obtain, request))
+            for hook in hooks_of(request.params, PRE_START):
+                if hook.image:
+                    self._images.provide(request_for(request, hook), log)
 
     def start(self, request: ExecutionRequest) -> Execution:
         """Create and start the container, or adopt it when it exists. A failed start leaves nothing behind."""
@@ -139,12 +146,15 @@ class DockerExecutor(Defaults):
             request, image = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             if paths := volumes.declared(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
-            self._launch(request, image)
+            with self._hooks.failing(request.execution_id, self.kill):
+                self._launch(request, image, partial(self._before_start, request, image, log))
         if (
             self._resumptions.of(self._container(request.execution_id)) is None
         ):  # else it has the image that it had
             request.ran(request.image)
         self._preparations.started(request)
+        with self._hooks.failing(request.execution_id, self.kill):
+            self._hooks.after_start(request)
         return self.inspect(request.execution_id)
 
     def _admit(self, request: ExecutionRequest) -> None:
@@ -152,7 +162,21 @@ class DockerExecutor(Defaults):
             raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
         spec.refuse_unconfined(request)
 
-    def _launch(self, request: ExecutionRequest, image: Mapping[str, Any]) -> None:
+    def _before_start(
+        self, request: ExecutionRequest, image: Mapping[str, Any], log: BuildLog, container: str
+    ) -> None:
+        """Run the `pre_start` hooks once the container has its volumes, and begin to record its output."""
+
+        def launch(own: ExecutionRequest, hook: Hook) -> None:
+            provided = self._images.provide(own, log) if hook.image else (own, image)
+            self._launch(*provided, lambda _: None)
+
+        self._hooks.before_start(request, launch)
+        self._record(request, container)
+
+    def _launch(
+        self, request: ExecutionRequest, image: Mapping[str, Any], before_start: Callable[[str], None]
+    ) -> None:
         launch = Launch(
             self._engine,
             self._networks,
@@ -161,7 +185,7 @@ class DockerExecutor(Defaults):
             bind_address=self._bind_address,
             image_id=image.get("Id", ""),
             obtain_image=partial(self._images.obtain, request),
-            record=lambda container: self._record(request, container),
+            record=before_start,
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
             seat=partial(self._names.seat, request),
@@ -212,8 +236,27 @@ class DockerExecutor(Defaults):
             executions.append(state.listed(document, execution_id))
         return [execution for execution in executions if execution.state is not State.GONE]
 
+    def before_stop(
+        self,
+        execution_id: str,
+        hooks: Sequence[Hook],
+        *,
+        within_s: float,
+        covers: Covers,
+        cancelled: Callable[[], bool],
+    ) -> str:
+        """Run hooks inside the container. Return why one has failed or was given up, or ""."""
+        try:
+            self._hooks.inside(execution_id, hooks, Watch(within_s, cancelled), covers)
+        except HookFailed as failure:
+            return str(failure)
+        except OSError as error:  # a full disk must not prevent the stop that may free it
+            return f"its pre_stop hooks could not run: {error.strerror}"
+        return ""
+
     def stop(self, execution_id: str, grace_s: float) -> Execution:
         """Send the image's stop signal (usually SIGTERM), and SIGKILL after `grace_s`. Harmless after the end."""
+        self._hooks.end(execution_id)
         found = self.inspect(execution_id)
         if found.state is not State.RUNNING:
             return found
@@ -279,6 +322,8 @@ class DockerExecutor(Defaults):
         """Drop what is stored about an execution that has no container any more."""
         self._resumptions.drop(self._container(execution_id))
         self._recording(execution_id).remove()
+        self._hooks.end(execution_id)
+        self._hooks.journal(execution_id).remove()
         if (built := self._built / self._container(execution_id)).exists():
             # A worker that was killed may have left the container of a build.
             with suppress(APIError, ExecutorError):
@@ -309,6 +354,13 @@ class DockerExecutor(Defaults):
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False
     ) -> Iterator[list[Piece]]:
         """Yield the log with its times. It begins with the output of the build, if there was one."""
+        journal = self._hooks.journal(execution_id)
+        rest = partial(self._with_build, execution_id, stopped=stopped)
+        return journal.merged(query, rest, stopped) if journal.folder.exists() else rest(query)
+
+    def _with_build(
+        self, execution_id: str, query: LogQuery, stopped: Callable[[], bool]
+    ) -> Iterator[list[Piece]]:
         build = self._built / self._container(execution_id)
         rest = partial(self._pieces, execution_id, stopped=stopped)
         return with_build(build, query, rest, stopped) if build.exists() else rest(query)

@@ -78,6 +78,7 @@ SERVICE = {
     "platform": "linux/amd64",
     "ports": ["20001:80"],
     "post_start": [{"command": "x"}],
+    "pre_start": [{"command": "x"}],
     "pre_stop": [{"command": "x"}],
     "privileged": True,
     "profiles": ["p"],

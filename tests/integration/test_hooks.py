@@ -1,0 +1,138 @@
+"""Hooks on the real engine: their output, their failures, their limits, and a worker that dies meanwhile."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from docker import DockerClient
+
+from deployments.logs.query import LogQuery
+from deployments.models import Allocation, Deployment
+from deployments.rules import states
+from deployments.services.stop import stop_ask
+from node.workers.stopping import Interrupted
+from tests.integration.turns import Site, container, row, site
+from workers.allocation import hooks
+from workers.allocation.request import request_of
+from workers.executors.docker.hooks import running
+from workers.log.source import AllocationLogs
+
+pytestmark = pytest.mark.django_db(transaction=True)
+__all__ = ["site"]
+
+SERVES = "trap 'echo stopped; exit' TERM; echo serves; sleep 600 & wait"
+DATA = [{"type": "local", "src": "data", "mount_destination": "/v"}]
+
+
+def deployed(site: Site, script: str = SERVES, **scripts: list[str]) -> Deployment:
+    tree: dict[str, Any] = container("sh", "-c", script, volume=DATA)
+    tree["execution"] |= {kind: [{"cmd": ["sh", "-c", one]} for one in own] for kind, own in scripts.items()}
+    return site.deploy({"app": tree})
+
+
+def reaches(site: Site, deployment: Deployment, status: str) -> Allocation:
+    site.until(Deployment.objects.filter(pk=deployment.pk, status=status).exists, status)
+    return row(deployment, "app")
+
+
+def log(app: Allocation, **asked: Any) -> list[str]:
+    return b"".join(AllocationLogs().read(app.pk, LogQuery(**asked))).decode().splitlines()
+
+
+def timeline(deployment: Deployment) -> str:
+    return "\n".join(deployment.events.values_list("text", flat=True))
+
+
+def left(engine: DockerClient, deployment: Deployment) -> list[object]:
+    return list(engine.api.containers(all=True, filters={"label": f"dms.deployment={deployment.pk}"}))
+
+
+def stopped(site: Site, deployment: Deployment) -> Allocation:
+    stop_ask(deployment, "asked for")
+    return reaches(site, deployment, states.COMPLETED)
+
+
+def test_the_log_has_the_output_of_all_hooks_in_its_order(site: Site) -> None:
+    deployment = deployed(
+        site,
+        pre_start=["printf first", "echo second >&2"],
+        post_start=["sleep 0.5; echo after"],
+        pre_stop=["echo leaves; exit 3", "echo never"],
+    )
+    app = reaches(site, deployment, states.RUNNING)
+    assert log(app) == ["first", "second", "serves", "after"]
+    assert (log(app, tail=2), log(app, stream="stderr")) == (["serves", "after"], ["second"])
+    followed = AllocationLogs().read(app.pk, LogQuery(follow=True))
+    seen = b""
+    while b"after" not in seen:
+        seen += next(followed)
+    stopped(site, deployment)
+    assert (seen + b"".join(followed)).decode().splitlines() == log(app)
+    assert log(app) == ["first", "second", "serves", "after", "leaves", "stopped"]
+    assert "exit code 3 from its pre_stop hook 1; attempt 1 is stopped all the same" in timeline(deployment)
+
+
+@pytest.mark.parametrize(("kind", "lines"), [("pre_start", ["why"]), ("post_start", ["serves", "why"])])
+def test_a_hook_that_fails_fails_the_start(
+    site: Site, docker_client: DockerClient, kind: str, lines: list[str]
+) -> None:
+    deployment = deployed(site, **{kind: ["sleep 0.5", "echo why; exit 7", "echo never"]})
+    assert log(reaches(site, deployment, states.FAILED)) == lines
+    assert f"here.app failed with exit code 7 from its {kind} hook 2" in timeline(deployment)
+    assert left(docker_client, deployment) == []
+
+
+def test_a_stop_does_not_wait_for_a_hook_that_hangs(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hooks, "PRE_STOP_LEAST_S", 1.0)
+    tree = container("sleep", "600")
+    tree["execution"] |= {"stop_grace_period": "1s", "pre_stop": [{"cmd": ["sleep", "600"]}]}
+    deployment = site.deploy({"app": tree})
+    reaches(site, deployment, states.RUNNING)
+    assert stopped(site, deployment).reason == "stopped"
+    assert "its pre_stop hook 1 did not end within 1 s" in timeline(deployment)
+
+
+def die_in_hook(site: Site, app: Allocation) -> None:
+    """Start an allocation as a worker does that ends once a hook has printed `begun`."""
+
+    def cancelled() -> bool:
+        if b"begun" in b"".join(site.docker.logs(app.execution_id, stream="both")):
+            raise Interrupted
+        return False
+
+    with pytest.raises(Interrupted):
+        site.docker.start(replace(request_of(app), cancelled=cancelled, progress=lambda text: None))
+
+
+@pytest.mark.parametrize("kind", ["pre_start", "post_start"])
+def test_the_next_worker_takes_up_a_hook_and_repeats_none(site: Site, kind: str) -> None:
+    scripts = ["echo 1 >> /v/n", "echo 2 >> /v/n; echo begun; sleep 2; echo 3 >> /v/n", "echo $(cat /v/n)"]
+    deployment = deployed(site, "sleep 600", **{kind: scripts})
+    die_in_hook(site, row(deployment, "app"))
+    assert log(reaches(site, deployment, states.RUNNING)) == ["begun", "1 2 3"]
+
+
+def test_a_hook_has_the_limits_of_its_allocation_and_ends_with_it(
+    site: Site, docker_client: DockerClient
+) -> None:
+    deployment = deployed(site, pre_start=["echo begun; sleep 600"])
+    die_in_hook(site, row(deployment, "app"))
+    configs = [
+        docker_client.api.inspect_container(one)["HostConfig"] for one in left(docker_client, deployment)
+    ]
+    for key in ("Memory", "PidsLimit", "CapDrop", "SecurityOpt", "Privileged"):
+        assert configs[0][key] == configs[1][key]
+    assert configs[0]["NanoCpus"] == row(deployment, "app").resources.cpu_centicores * 10_000_000
+    stopped(site, deployment)
+    assert left(docker_client, deployment) == []
+
+
+def test_a_hook_that_fills_the_disk_is_ended(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(running, "DISK_EVERY_S", 0.2)
+    tree = container("true")
+    tree["resources"]["disk"] = {"size": "1MiB"}
+    tree["execution"]["pre_start"] = [{"cmd": ["sh", "-c", "head -c 3000000 /dev/zero > /big; sleep 600"]}]
+    app = reaches(site, site.deploy({"app": tree}), states.FAILED)
+    assert (app.reason, app.detail.startswith("its pre_start hook 1 wrote")) == ("disk_limit", True)

@@ -1,0 +1,43 @@
+"""Runs the `pre_stop` hooks of an allocation. Whatever they do, its stop follows."""
+
+from __future__ import annotations
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.members.starting import PRE_STOP, PRE_STOP_LEAST_S, hooks_of
+from deployments.models import Allocation
+from deployments.remote.services.jobs import stop_grace_s
+from deployments.secret.services import covers_of
+from deployments.services.timeline import node_notice
+from node.allowance.services import allowed_to
+from workers.executors.base import Executor
+
+
+def before_stop(allocation: Allocation, executor: Executor, grace_s: float) -> None:
+    """Run the hooks of a claimed allocation that runs, and put a failure on the timeline.
+
+    Together they get its grace period, but at least `PRE_STOP_LEAST_S`. The end of its lease cuts them short.
+    """
+    spec = allocation.workload
+    hooks = hooks_of(spec.execution.params, PRE_STOP) if spec.executor == "docker" else []
+    if not hooks or allocation.status != Allocation.Status.RUNNING:
+        return
+    within_s, covers = max(grace_s, PRE_STOP_LEAST_S), covers_of(allocation)
+    if any(hook.privileged for hook in hooks) and "privileged" not in allowed_to(
+        allocation.node, allocation.owner
+    ):
+        failure = "its pre_stop hooks did not run, because the allowance privileged is withdrawn"
+    else:
+        allocation.renew(NUMBERS.step_lease_s + within_s + grace_s, progress="runs its pre_stop hooks")
+        failure = executor.before_stop(
+            allocation.execution_id,
+            hooks,
+            within_s=within_s,
+            covers=covers,
+            cancelled=lambda: stop_grace_s(allocation, timezone.now(), within_s) < within_s,
+        )
+    if failure:
+        node_notice(
+            allocation, f"{covers.masked(failure)}; attempt {allocation.attempt} is stopped all the same"
+        )

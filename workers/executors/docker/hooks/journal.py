@@ -1,0 +1,134 @@
+"""The journal of one attempt's hooks: how far each has come, and their output, which is part of the attempt's log."""
+
+from __future__ import annotations
+
+import shutil
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from deployments.logs.query import LogQuery
+from deployments.logs.text import NUMBERS_OF, Piece
+from workers.executors.docker.streams import HEADER_BYTES, frames
+from workers.log.files import without_first
+
+OUTPUT: Final = "output"
+OUTPUT_MAX_BYTES: Final = 1 << 20
+CUT: Final = b"\ndms: further output of the hooks is not kept\n"
+# The head of one of the engine's frames, and the time with which the payload begins here.
+_HEAD: Final = struct.Struct(">BxxxIQ")
+_TIME_BYTES: Final = _HEAD.size - HEADER_BYTES
+
+Reader = Callable[[LogQuery], Iterator[list[Piece]]]
+
+
+class Journal:
+    """A folder with a note for each hook that has begun, so that the next worker runs none of them twice."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+
+    def open(self) -> None:
+        """Make the folder. From then on, readers of the log look for the output of hooks."""
+        self.folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+
+    def note(self, hook: str, text: str) -> None:
+        """Store how far a hook has come."""
+        self.open()
+        fresh = self.folder / f".{hook}"
+        fresh.write_text(text)
+        fresh.replace(self.folder / hook)
+
+    def noted(self, hook: str) -> str:
+        """Return the note about a hook; an empty text if it has not begun."""
+        try:
+            return (self.folder / hook).read_text()
+        except FileNotFoundError:
+            return ""
+
+    def begun(self, kind: str) -> list[str]:
+        """Return the hooks of one kind that have a note."""
+        return [path.name for path in self.folder.glob(f"{kind}*")]
+
+    def remove(self) -> None:
+        """Delete the notes and the output."""
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def write(self, batches: Iterable[list[Piece]]) -> None:
+        """Append the output of one hook while it arrives, and end its last lines."""
+        last: dict[int, Piece] = {}
+        with (self.folder / OUTPUT).open("ab", buffering=0) as file:
+
+            def append(at_ns: int, stream: int, text: bytes) -> None:
+                if (room := OUTPUT_MAX_BYTES - file.tell()) > 0:
+                    text = text if len(text) + _HEAD.size < room else text[:room] + CUT
+                    file.write(_HEAD.pack(stream, _TIME_BYTES + len(text), at_ns) + text)
+
+            try:
+                for piece in (piece for batch in batches for piece in batch if piece[1] and piece[2]):
+                    append(*piece)
+                    last[piece[1]] = piece
+            finally:
+                for at_ns, stream, text in last.values():
+                    if not text.endswith(b"\n"):
+                        append(at_ns, stream, b"\n")
+
+    def pieces(self, start: int = 0) -> tuple[list[Piece], int]:
+        """Return the output after `start` bytes of the file, and the position behind it."""
+        try:
+            with (self.folder / OUTPUT).open("rb") as file:
+                file.seek(start)
+                data = file.read()
+        except FileNotFoundError:
+            return [], start
+        found = [
+            (int.from_bytes(body[:_TIME_BYTES], "big"), stream, body[_TIME_BYTES:])
+            for stream, body in frames([data])
+        ]
+        return found, start + len(data)
+
+    def merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+        """Yield the log that `rest` returns, with the output of the hooks at its times."""
+        if query.follow:
+            # The first part ends by itself, so the output of a hook does not wait for the container's next line.
+            now = datetime.now(UTC)
+            yield from self.merged(
+                replace(query, follow=False, until=min(now, query.until or now)), rest, stopped
+            )
+            later = replace(query, tail=None, since=max(now, query.since or now))
+            yield from self._merged(later, rest, stopped)
+        elif query.tail is None:
+            yield from self._merged(query, rest, stopped)
+        else:
+            found = [piece for batch in self._merged(query, rest, stopped) for piece in batch]
+            lines = sum(text.count(b"\n") for _, _, text in found)
+            lines += bool(found) and not found[-1][2].endswith(b"\n")
+            if last := list(without_first(found, lines - query.tail)):
+                yield last
+
+    def _merged(self, query: LogQuery, rest: Reader, stopped: Callable[[], bool]) -> Iterator[list[Piece]]:
+        waiting: list[Piece] = []
+        position = 0
+
+        def due(until_ns: float) -> list[Piece]:
+            nonlocal waiting, position
+            new, position = self.pieces(position)
+            waiting += (piece for piece in new if _is_asked(piece, query))
+            found = [piece for piece in waiting if piece[0] <= until_ns]
+            waiting = [piece for piece in waiting if piece[0] > until_ns]
+            return found
+
+        for batch in rest(query):
+            own = due(max((at_ns for at_ns, _, _ in batch), default=0))
+            yield sorted([*own, *batch], key=lambda piece: piece[0]) if own else batch
+        if not stopped() and (own := due(float("inf"))):
+            yield own
+
+
+def _is_asked(piece: Piece, query: LogQuery) -> bool:
+    at_ns, stream, _ = piece
+    in_time = (query.since_ns or 0) <= at_ns <= (query.until_ns or at_ns)
+    return in_time and stream in NUMBERS_OF[query.stream]
