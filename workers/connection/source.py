@@ -51,4 +51,4 @@ def _way(allocation_id: str) -> Callable[[int, Factory], Awaitable[Connected]]:
         raise Unopened("allocation_not_running", f"{allocation} does not run: {fault.detail}") from None
     if found.state is not State.RUNNING:
         raise Unopened("allocation_not_running", f"{allocation} does not run at the moment")
-    return partial(connect_here, allocation, found.priv_addr)
+    return partial(connect_here, allocation, executor, found)

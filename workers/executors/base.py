@@ -7,6 +7,7 @@ this label.
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -293,6 +294,12 @@ class Executor(Protocol):
 
     def listening(self, execution_id: str) -> frozenset[str] | None:
         """Return the ports at which others can reach the execution, such as `80/tcp`; None if they are not known."""
+
+    def bridges_are_elsewhere(self) -> bool:
+        """Say whether the executions' bridges are known not to be this machine's, even if one has their addresses."""
+
+    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+        """Connect to a port of the execution without its bridge. OSError is the execution's answer."""
 
     def remove(self, execution_id: str) -> None:
         """Remove the execution and whatever only it uses. Harmless when it is gone."""

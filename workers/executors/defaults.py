@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable, Generator, Iterator, Sequence
 
 from deployments.allocation.rules.names import Layout
@@ -52,6 +53,14 @@ class Defaults(Executor):
     def listening(self, execution_id: str) -> frozenset[str] | None:
         """Return None, because the executions have no ports."""
         return None
+
+    def bridges_are_elsewhere(self) -> bool:
+        """Return False, because the executions have no bridges."""
+        return False
+
+    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+        """Raise ExecutorError, because the executions have no ports."""
+        raise ExecutorError(Cause.START_FAILED, f"not asked: the executor {self.name} has no network")
 
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""

@@ -1,13 +1,15 @@
 """Makes one health check of an allocation, and returns whether it succeeded and a sentence about it.
 
 A check has a limit for its total time, which a slow stream of bytes cannot extend, and for the bytes it reads. HTTP and
-TCP checks only connect to the allocation's own address on its bridge. They do not follow redirects or use proxies.
+TCP checks only connect to the allocation's own address. They do not follow redirects or use proxies.
 """
 
 from __future__ import annotations
 
 import http.client
+import socket
 import time
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
@@ -18,7 +20,7 @@ from deployments.ensemble.members.endpoint import Endpoint, EndpointFault, http_
 from deployments.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import TookTooLong
-from workers.health.connection import NotAnAllocation, Wire
+from workers.health.connection import NotAnAllocation, Wire, connected
 
 READ_BYTES = 65_536  # of one read; a check uses at most NUMBERS.health_answer_max_bytes of an answer
 HEAD_BYTES = 65_536  # the limit for the head of an answer, in addition to the body
@@ -47,6 +49,15 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
     """Make one check. Nothing that the allocation does raises an exception."""
     began = time.monotonic()
     what = asked.spec.type
+
+    def wire_to(port: int, max_bytes: int) -> Wire:
+        link = connected(executor, asked.execution_id, address, port, timeout_s)
+        # The time of the service begins here: the engine may need seconds to open the first tunnel.
+        through_engine = link.family == socket.AF_UNIX
+        return Wire(
+            link, deadline=(time.monotonic() if through_engine else began) + timeout_s, max_bytes=max_bytes
+        )
+
     try:
         if asked.spec.type == "command":
             what = f"command {' '.join(asked.spec.exec)[: health.EXCERPT]}"
@@ -56,9 +67,9 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
                 asked.spec.endpoint, asked.spec.port, own_names(asked.name, asked.dns_name)
             )
             what = f"GET {endpoint.target[: health.EXCERPT]}"
-            return _http(asked.spec, endpoint, address, began, timeout_s)
+            return _http(asked.spec, endpoint, wire_to, began)
         what = f"tcp {asked.spec.port}"
-        return _tcp(asked.spec, address, began, timeout_s)
+        return _tcp(asked.spec, wire_to, began)
     except (TimeoutError, TookTooLong):
         return Answer(False, f"{what} -> no answer within {health.milliseconds(timeout_s)}")
     except ExecutorError as error:
@@ -88,10 +99,11 @@ def _command(asked: Asked, executor: Executor, began: float, timeout_s: float) -
     return Answer(not fault, f"{text}, {fault}" if fault else text)
 
 
-def _http(spec: HealthcheckSpec, endpoint: Endpoint, address: str, began: float, timeout_s: float) -> Answer:
+def _http(
+    spec: HealthcheckSpec, endpoint: Endpoint, wire_to: Callable[[int, int], Wire], began: float
+) -> Answer:
     limit = NUMBERS.health_answer_max_bytes
-    wire = Wire(address, endpoint.port, deadline=began + timeout_s, max_bytes=limit + HEAD_BYTES)
-    with closing(wire):
+    with closing(wire_to(endpoint.port, limit + HEAD_BYTES)) as wire:
         wire.send(
             f"GET {endpoint.target} HTTP/1.1\r\nHost: {endpoint.host}\r\nUser-Agent: dms-healthcheck\r\n"
             "Accept: */*\r\nConnection: close\r\n\r\n".encode()
@@ -127,9 +139,9 @@ def _body(spec: HealthcheckSpec, response: http.client.HTTPResponse, limit: int)
     return bytes(body[:limit]), True
 
 
-def _tcp(spec: HealthcheckSpec, address: str, began: float, timeout_s: float) -> Answer:
+def _tcp(spec: HealthcheckSpec, wire_to: Callable[[int, int], Wire], began: float) -> Answer:
     limit = NUMBERS.health_answer_max_bytes
-    with closing(Wire(address, spec.port, deadline=began + timeout_s, max_bytes=limit)) as wire:
+    with closing(wire_to(spec.port, limit)) as wire:
         text = f"tcp {spec.port} -> connected after {_since(began)}"
         if not spec.response_value:
             return Answer(True, text)

@@ -14,6 +14,8 @@ from typing import Any
 
 import psutil
 
+from workers.executors.base import Executor
+
 SO_BINDTODEVICE = 25  # socket.SO_BINDTODEVICE where Python was built without it
 
 
@@ -25,6 +27,10 @@ DRVINFO_BYTES = 196
 
 class NotAnAllocation(Exception):
     """The address does not belong to an allocation on this machine. Nothing was sent."""
+
+
+class NoBridge(NotAnAllocation):
+    """No bridge of this machine has the address."""
 
 
 def is_bridge(name: str) -> bool:
@@ -63,29 +69,54 @@ def bridge_of(address: str) -> str:
             if wanted in network and is_bridge(name):
                 found = name
     if not found:
-        raise NotAnAllocation(f"{address} is on no bridge of this machine; use type command")
+        raise NoBridge(f"{address} is on no bridge of this machine")
     return found
+
+
+def bridge_to(executor: Executor, address: str) -> str | None:
+    """Return the bridge that leads to an execution's address, or None if only a tunnel through its engine does."""
+    if address and executor.bridges_are_elsewhere():
+        return None
+    try:
+        return bridge_of(address)
+    except NoBridge:
+        return None
+
+
+def socket_on(bridge: str) -> socket.socket:
+    """Return a socket that is bound to a bridge, so that no route can lead its connection to another machine."""
+    link = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+    with suppress(PermissionError):
+        link.setsockopt(
+            socket.SOL_SOCKET, getattr(socket, "SO_BINDTODEVICE", SO_BINDTODEVICE), bridge.encode()
+        )
+    return link
+
+
+def connected(
+    executor: Executor, execution_id: str, address: str, port: int, timeout_s: float
+) -> socket.socket:
+    """Connect to a port at an execution's own address."""
+    bridge = bridge_to(executor, address)
+    if bridge is None:
+        return executor.tunnel(execution_id, address, port, timeout_s)
+    link = socket_on(bridge)
+    try:
+        link.settimeout(timeout_s)
+        link.connect((address, port))
+    except BaseException:
+        link.close()
+        raise
+    return link
 
 
 class Wire(io.RawIOBase):
     """A connected socket as a stream. It ends after `max_bytes`, and raises TimeoutError after the deadline."""
 
-    def __init__(self, address: str, port: int, *, deadline: float, max_bytes: int) -> None:
+    def __init__(self, link: socket.socket, *, deadline: float, max_bytes: int) -> None:
+        self._socket = link
         self._deadline = deadline
         self._left = max_bytes
-        self._socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        try:
-            # Bind the socket to the bridge, so that no route can lead the connection to another machine.
-            device = bridge_of(address).encode()
-            with suppress(PermissionError):
-                self._socket.setsockopt(
-                    socket.SOL_SOCKET, getattr(socket, "SO_BINDTODEVICE", SO_BINDTODEVICE), device
-                )
-            self._wait()
-            self._socket.connect((address, port))
-        except BaseException:
-            self._socket.close()
-            raise
 
     @property
     def used_up(self) -> bool:

@@ -25,6 +25,7 @@ def examine(home: Home, *, port: int | None = None) -> list[Check]:
         host.proxy,
         containers.engine,
         containers.limits,
+        containers.networks,
         sandbox.user_namespaces,
         sandbox.sandbox,
         machines.emulator,

@@ -131,6 +131,29 @@ def limits() -> Check | None:
     return Check("limits", True, "CPU, memory and the number of processes")
 
 
+def networks() -> Check | None:
+    """Say that the site reaches containers through the engine; None where it reaches their bridges itself."""
+    if urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix":
+        return None
+    try:
+        facts, bridge = ask(engine_socket(), "/info"), ask(engine_socket(), "/networks/bridge")
+    except OSError:
+        return None
+    if "name=rootless" in (facts.get("SecurityOptions") or ()):
+        why = "the engine is rootless"
+    elif facts.get("KernelVersion", platform.release()) != platform.release():
+        why = "the engine runs in a virtual machine"
+    elif _link_is_missing((bridge.get("Options") or {}).get("com.docker.network.bridge.name")):
+        why = "the engine has a network namespace of its own"
+    else:
+        return None
+    return Check("networks", True, f"{why}, so health checks and Open go through its API, which is slower")
+
+
+def _link_is_missing(name: str | None) -> bool:
+    return name is not None and name not in (link for _, link in socket.if_nameindex())
+
+
 def _version(path: str) -> str:
     facts = ask(path, "/version")
     kind = "Podman" if "podman" in json.dumps(facts).lower() else "Docker Engine"

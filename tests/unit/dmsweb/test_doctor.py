@@ -28,8 +28,8 @@ NAMES += ["user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]
 
 def test_every_check_has_its_members(tmp_path: Path) -> None:
     checks = examine(Home(tmp_path / "home"))
-    # The limits are checked only where an engine answers.
-    assert [check.name for check in checks if check.name != "limits"] == NAMES
+    # These two are checked only where an engine answers.
+    assert [check.name for check in checks if check.name not in ("limits", "networks")] == NAMES
     for check in checks:
         assert set(check.document()) >= {"name", "ok", "detail", "cost", "hint"}
         assert check.detail

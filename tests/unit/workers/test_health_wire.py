@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 import time
+import weakref
 from typing import Any
 
 import pytest
@@ -18,7 +19,7 @@ from tests.support.examples import examples
 from tests.support.require import ROOT, require
 from workers.health import checks as module
 from workers.health.checks import Asked, ask
-from workers.health.connection import NotAnAllocation, Wire, bridge_of
+from workers.health.connection import NotAnAllocation, bridge_of
 
 PIECES = st.sampled_from(
     [
@@ -43,24 +44,16 @@ PIECES = st.sampled_from(
 )
 
 
-class Given(Wire):
-    """A wire whose other side has said all it will say."""
-
-    answer = b""
-
-    def __init__(self, address: str, port: int, *, deadline: float, max_bytes: int) -> None:
-        self._deadline, self._left = deadline, max_bytes
-        self._socket, other = socket.socketpair()
-        other.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
-        other.settimeout(0)
-        with contextlib.suppress(BlockingIOError):
-            other.sendall(self.answer)
-        other.shutdown(socket.SHUT_WR)
-        self._other = other
-
-    def close(self) -> None:
-        super().close()
-        self._other.close()
+def said(answer: bytes) -> socket.socket:
+    """Return a connection whose other side has said all that it will say."""
+    near, far = socket.socketpair()
+    far.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 20)
+    far.settimeout(0)
+    with contextlib.suppress(BlockingIOError):
+        far.sendall(answer)
+    far.shutdown(socket.SHUT_WR)
+    weakref.finalize(near, far.close)
+    return near
 
 
 @settings(
@@ -74,8 +67,7 @@ class Given(Wire):
 def test_every_answer_gets_a_verdict(
     monkeypatch: pytest.MonkeyPatch, answer: bytes, kind: str, value: str
 ) -> None:
-    monkeypatch.setattr(Given, "answer", answer)
-    monkeypatch.setattr(module, "Wire", Given)
+    monkeypatch.setattr(module, "connected", lambda *_: said(answer))
     spec = HealthcheckSpec(kind, endpoint="/", port=80, response_value=value)
     executor: Any = None
     began = time.monotonic()

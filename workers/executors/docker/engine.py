@@ -98,6 +98,7 @@ class Engine:
         self._pid = 0
         self._version = ""
         self.address = ""
+        self.is_apart = False  # its networks are in a namespace or on a machine of its own
         self.platform = ("", "")  # system and architecture, as images name them
         self.lacks: frozenset[str] = frozenset()  # those of `rules.limits.LIMITS` that it cannot apply
         self.runtimes: tuple[
@@ -276,6 +277,8 @@ class Engine:
         with suppress(requests.RequestException, DockerException):  # a refused start shows the same later
             facts = client.info()
             self.lacks = lacking(facts)
+            rootless = "name=rootless" in (facts.get("SecurityOptions") or ())
+            self.is_apart = rootless or facts.get("KernelVersion") != platform.release()
             usual = str(facts.get("DefaultRuntime") or "")
             self.runtimes = tuple(dict.fromkeys([usual, *(facts.get("Runtimes") or ())]))
         client.timeout = math.ceil(NUMBERS.docker_timeout_s)

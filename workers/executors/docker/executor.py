@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import shutil
+import socket
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -55,6 +56,7 @@ from workers.executors.docker.images.stock import Stock
 from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
 from workers.executors.docker.names.keeper import Keeper
+from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.network import Networks
 from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
@@ -66,6 +68,7 @@ from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
 from workers.executors.docker.starting.trial import try_out
+from workers.executors.docker.tunnel.tunnels import Tunnels
 from workers.executors.docker.usage import Meter
 
 LISTED_STATES = ("created", "dead", "removing")
@@ -98,6 +101,7 @@ class DockerExecutor(Defaults):
         self.stock = Stock(self._engine, node_did, self._private)
         self._networks = Networks(self._engine, node_did, home)
         self._names = Keeper(self._engine, self._networks, node_did, home, bind_address=bind_address)
+        self._tunnels = Tunnels(self._engine, Tool(self._engine, node_did, self._image_lock))
         self._built = home / "work" / "built"
         self._images = Images(
             self._engine,
@@ -285,6 +289,17 @@ class DockerExecutor(Defaults):
         """Return the container's open ports; None if they are not known."""
         document = self._document(execution_id)
         return self._names.listening(document) if document and document["State"].get("Running") else None
+
+    def bridges_are_elsewhere(self) -> bool:
+        """Say whether the engine is rootless, or runs on another kernel. Only valid after a call to the engine."""
+        return self._engine.is_apart
+
+    def tunnel(self, execution_id: str, address: str, port: int, timeout_s: float) -> socket.socket:
+        """Connect to a port of the container through the engine."""
+        document = self._document(execution_id)
+        if not document or not document["State"].get("Running"):
+            raise ExecutorError(Cause.GONE, "the container does not run")
+        return self._tunnels.open(document, address, port, timeout_s)
 
     def kill(self, execution_id: str, cause: Cause, detail: str) -> None:
         """Send SIGKILL and store the cause. Harmless when the container does not run."""

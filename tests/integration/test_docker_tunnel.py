@@ -1,0 +1,93 @@
+"""An engine in a network namespace of its own, like a rootless one: its containers are reached through its API."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import socket
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import docker
+import pytest
+
+from dmsweb.launch.doctor import containers
+from tests.integration.docker_rig import Rig, wait_for
+from tests.integration.test_health_asked import SERVE, asked_of
+from tests.support.own_engine import own_engine
+from workers.executors.base import ExecutorError
+
+pytestmark = pytest.mark.xdist_group("tunnel")
+ECHO = "nc -ll -p 7 -e cat & nc -ll -p 9 -e sha256sum & "
+
+
+@pytest.fixture(scope="module")
+def engine():
+    with own_engine(Path(tempfile.mkdtemp(prefix="dms-apart-"))) as running:
+        yield running
+
+
+@pytest.fixture
+def rig(engine, tmp_path, monkeypatch):
+    monkeypatch.setenv("DOCKER_HOST", engine.address)
+    made = Rig(tmp_path)
+    # The machine's own engine may have a bridge with the same addresses. A rootless one would say that it is apart.
+    monkeypatch.setattr(made.docker, "bridges_are_elsewhere", lambda: True)
+    yield made
+    with closing(docker.from_env()) as client:
+        wait_for(lambda: not helpers(client, stopped=made), "the end of the helpers")
+        made.clean(client)
+
+
+def helpers(client, stopped=None):
+    for execution in stopped.docker.executions(stopped.node) if stopped else ():
+        stopped.docker.stop(execution.execution_id, 0)
+    return client.api.containers(all=True, filters={"name": "dms-tunnel-"})
+
+
+@pytest.fixture
+def web(rig):
+    name = rig.start("sh", "-c", ECHO + SERVE, params={"environment": ["BODY=well"]})
+    wait_for(lambda: asked_of(rig, name, type="tcp", port=8080).good, "it listens")
+    return name
+
+
+def tunnel(rig, name, port, address=""):
+    link = rig.docker.tunnel(name, address or rig.docker.inspect(name).priv_addr, port, 20)
+    link.settimeout(30)
+    return link
+
+
+def test_health_checks_give_the_answers_of_the_service(rig, web):
+    assert asked_of(rig, web, type="http", endpoint="/health", port=8080, response_value="well").good
+    refused = asked_of(rig, web, type="tcp", port=8081)
+    assert (refused.good, "refused" in refused.text) == (False, True)
+    assert [one.execution_id for one in rig.docker.executions(rig.node)] == [web]
+    with pytest.raises(ExecutorError, match="not an address of the allocation"):
+        tunnel(rig, web, 8080, "127.0.0.1")
+
+
+def test_connections_share_one_helper_and_carry_every_byte(rig, web):
+    def digest_of(data):
+        with tunnel(rig, web, 9) as link:
+            link.sendall(data)
+            link.shutdown(socket.SHUT_WR)
+            return link.makefile().read().split()[0]
+
+    sent = [os.urandom(4 << 20) for _ in range(4)]
+    with ThreadPoolExecutor(4) as threads, tunnel(rig, web, 7) as echo:
+        assert list(threads.map(digest_of, sent)) == [hashlib.sha256(data).hexdigest() for data in sent]
+        echo.sendall(b"\0still here")
+        assert echo.recv(11, socket.MSG_WAITALL) == b"\0still here"
+        with closing(docker.from_env()) as client:
+            assert len(helpers(client)) == 1
+        rig.docker.stop(web, 0)
+        assert echo.recv(1) == b""
+
+
+def test_doctor_says_that_the_bridge_is_out_of_reach(engine, monkeypatch):
+    monkeypatch.setenv("DOCKER_HOST", engine.address)
+    monkeypatch.setattr(socket, "if_nameindex", lambda: [(1, "lo")])
+    assert "a network namespace of its own" in containers.networks().detail
