@@ -2,6 +2,7 @@
 
 python -m bench.compose FOLDER              # build an image under every name that the files below FOLDER mention
 python -m bench.compose FOLDER --deploy     # then deploy each file on the site of DMS_HOME and ask its ports
+python -m bench.compose.agree CHECKOUT      # read the cases of compose-go's tests here and with Docker Compose
 
 catalog.toml    what is known of public images: entrypoint, user, volumes, required variables
 base            a Debian with the real databases and servers, made once with debootstrap
@@ -10,4 +11,7 @@ images          builds one image for each name
 stand_in        runs inside: it behaves as the program that cannot be had here
 beside.toml     files that projects have beside their compose file
 trial           deploys a file and asks its ports
+go_cases        the compose files in the Go tests of compose-go
+config          compares our reading of files with the print of `docker-compose config`
+agree           counts the cases that agree
 """

@@ -31,13 +31,13 @@ from deployments.translate.notes import (
     no_folders,
 )
 from deployments.translate.project.read import Contents, Model, Project
+from deployments.translate.project.unread import list_unread
 from deployments.translate.project.variables import DOTENV, Named, variables_of
 from deployments.translate.service import Service, read_service
 from deployments.translate.starting.order import implied, needed
 from deployments.translate.storage.files import Beside, Carried
 from deployments.translate.storage.mounts import Sources, own_prefix, with_volumes_from
 
-ROOT_SILENT = frozenset({"version", "name", "services", "volumes", "networks"})
 HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
 OF_SERVICE = "service:"
@@ -137,7 +137,10 @@ def _translated(
     sources.read(top)
     carried.read(top, variables)
     services = _services(top, sources, carried, contents, variables, profiles)
-    top.rest(silent=ROOT_SILENT, known=members.ROOT)
+    top.rest(known=members.ROOT)
+    for section in ("volumes", "networks", "configs", "secrets"):
+        if (node := top.take(section)) is not None:
+            list_unread(node, section, notes)
     if notes.errors:
         return _refused(notes, notes.errors)
     made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
@@ -213,7 +216,7 @@ def _services(
         hint = "write `services: {web: {image: ..}}`"
         if _first_version(top.node):
             hint = "write `services:` in the first line, and indent everything below it"
-        top.rest(silent=ROOT_SILENT, known=members.ROOT)
+        top.rest(known=members.ROOT)
         notes.refuse("services", Mark(max(1, mark.line), max(1, mark.column)), "there are no services", hint)
         return []
     whole: dict[str, Mapping] = {}
@@ -240,6 +243,7 @@ def _services(
         service = read_service(name, part, sources, carried, contents, variables)
         service.mark, service.depends_on = mark, before[name] | service.depends_on
         join_networks(part, service, places)
+        list_unread(node, path, notes)
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]
         size += max(1, service.replicas) * least_bytes(repeated)
         if size > NUMBERS.ensemble_max_bytes:

@@ -16,8 +16,8 @@ _TEXTS = ("platform", "domainname", "mac_address", "oom_score_adj", "pids_limit"
 _LISTS = ("group_add", "cap_drop", "dns", "dns_search", "dns_opt")
 
 
-def read_container(service: Part) -> dict[str, Any]:
-    """Return the options in the form of the ensemble.
+def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]:
+    """Return the options in the form of the ensemble. `label_files` has the labels of `label_file`.
 
     In compose the image's own program is process 1 unless `init` is true, and some images insist on that.
     """
@@ -39,6 +39,8 @@ def read_container(service: Part) -> dict[str, Any]:
         found |= _grace(service, text)
     if is_host_name(name := service.text("hostname")):
         found["hostname"] = name
+    elif name:
+        service.lost("hostname", f"{name[:60]!r} is no host name", "letters, digits, and inner - and .")
     if hosts := _hosts(service):
         found["extra_hosts"] = hosts
     if service.true("stdin_open"):
@@ -47,9 +49,10 @@ def read_container(service: Part) -> dict[str, Any]:
         if text := service.text(key):
             found[key] = text
     for key in _LISTS:
-        if rows := service.texts(key):
+        # `dns: ${UNSET}` asks for nothing.
+        if rows := [text for text in service.texts(key) if text]:
             found[key] = rows
-    if labels := _pairs(service, "labels"):
+    if labels := label_files | _pairs(service, "labels"):
         found["labels"] = labels
     return found | _owners(service)
 
@@ -57,7 +60,7 @@ def read_container(service: Part) -> dict[str, Any]:
 def _owners(service: Part) -> dict[str, Any]:
     """Return the options that the node's owner must allow, and note them."""
     found: dict[str, Any] = {}
-    if devices := [text for _, row in service.rows("devices") if (text := _device(row))]:
+    if devices := [text for path, row in service.rows("devices") if (text := _device(service, path, row))]:
         found["devices"] = devices
     for key in ("device_cgroup_rules", "security_opt"):
         rows = service.texts(key)
@@ -79,11 +82,14 @@ def _owners(service: Part) -> dict[str, Any]:
     return found
 
 
-def _device(row: Tree) -> str:
+def _device(service: Part, path: str, row: Tree) -> str:
     """Return a device as `source:target:permissions`."""
     if isinstance(row, Mapping):
-        parts = [row.items.get(key) for key in ("source", "target", "permissions")]
-        return ":".join(part.text for part in parts if isinstance(part, Scalar) and part.text)
+        part = Part(service.notes, path, row)
+        texts = [part.text(key) for key in ("source", "target", "permissions")]
+        part.rest()
+        # A device that CDI names has no path.
+        return ":".join(filter(None, texts)) if texts[0].startswith("/") else texts[0]
     return row.text if isinstance(row, Scalar) else ""
 
 
@@ -91,7 +97,7 @@ def _pairs(service: Part, key: str) -> dict[str, str]:
     """Return a map, or a list of NAME=TEXT, as a map."""
     node = service.take(key)
     if isinstance(node, Mapping):
-        return {name: item.text for name, item in service.pairs(key).items()}
+        return {name: "" if item.value is None else item.text for name, item in service.pairs(key).items()}
     texts = [text.partition("=") for text in service.texts(key)]
     return {name: text for name, _, text in texts}
 
@@ -113,9 +119,8 @@ def _ulimits(service: Part) -> dict[str, Any]:
     for name in limits.node.items if limits else ():
         assert limits is not None
         node = limits.take(name)
-        values = node.items if isinstance(node, Mapping) else {"soft": node, "hard": node}
-        numbers = {key: _number(values.get(key)) for key in ("soft", "hard")}
-        soft, hard = numbers["soft"], numbers["hard"]
+        both = limits.part(name) if isinstance(node, Mapping) else None
+        soft, hard = (_number(both.take(key) if both else node) for key in ("soft", "hard"))
         if name not in LIMITS:
             limits.lost(name, f"the limit {name[:20]}: a workload cannot set it")
         elif soft is None and hard is None:
@@ -134,5 +139,6 @@ def _number(node: object) -> int | None:
 
 
 def _hosts(service: Part) -> list[str]:
-    rows = service.texts("extra_hosts")
-    return [text.replace("=", ":", 1) for text in rows]
+    """Return NAME:ADDRESS for each address. A row may have several, and brackets around one of IPv6."""
+    rows = (text.partition("=" if "=" in text else ":") for text in service.texts("extra_hosts"))
+    return [f"{name}:{one.strip('[]')}" for name, _, addresses in rows for one in addresses.split(",")]

@@ -1,4 +1,4 @@
-"""Read the environment variables of a service: `environment` as list or map, and `env_file`."""
+"""Read the environment variables of a service: `environment` as list or map, `env_file`, and `label_file`."""
 
 from __future__ import annotations
 
@@ -41,6 +41,17 @@ def read_environment(service: Part, contents: Contents, environ: Variables[str, 
         else:
             kept.append(f"{key}={value}")
     return kept
+
+
+def read_label_files(service: Part, contents: Contents, environ: Variables[str, str]) -> dict[str, str]:
+    """Return the labels in the files of `label_file`, which are written as those of `env_file`."""
+    found: dict[str, str] = {}
+    for name in service.texts("label_file"):
+        if (content := contents(name)) is None:
+            service.lost("label_file", f"the file {name[:80]} cannot be read", "put it beside the file")
+        else:
+            found |= read_variables((name, content), layered(found, environ), service.notes)
+    return found
 
 
 def _given(service: Part) -> list[tuple[str, str | None, str, Mark]]:

@@ -14,6 +14,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Mark, Problem, TooMuch, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree, kind, values_in
 from deployments.ensemble.text.tree import Sequence as Rows
+from deployments.translate.project.shape import SILENT, below, general_of
 
 # The hint for a service that compose leaves out as well.
 LEFT_OUT = "--profile NAME takes it in"
@@ -68,6 +69,9 @@ class Notes:
     not_carried: list[Problem] = field(default_factory=list)
     assumed: list[Problem] = field(default_factory=list)
     counted: Counter[limits.Limit] = field(default_factory=Counter)
+    # The paths in `not_carried`, and the parts that have read each map, by the map's id.
+    listed: set[str] = field(default_factory=set)
+    readers: dict[int, list[Part]] = field(default_factory=dict)
 
     def count(self, limit: limits.Limit, amount: int, path: str, mark: Mark) -> None:
         """Count what is about to be made or read."""
@@ -89,6 +93,7 @@ class Notes:
     def lost(self, path: str, mark: Mark, message: str, hint: str = "") -> None:
         """Note that this is not carried over, or not as it was written."""
         self.count(limits.PROJECT_NOTES, 1, path, mark)
+        self.listed.add(path)
         _add(self.not_carried, Problem(path, mark.line, mark.column, message, hint, mark.file))
 
     def assume(self, path: str, mark: Mark, message: str) -> None:
@@ -109,6 +114,10 @@ class Part:
     path: str
     node: Mapping
     taken: set[str] = field(default_factory=set)
+    finished: bool = False
+
+    def __post_init__(self) -> None:
+        self.notes.readers.setdefault(id(self.node), []).append(self)
 
     def at(self, key: str | int) -> str:
         """Return the path of a member."""
@@ -180,6 +189,8 @@ class Part:
         """Return the single values of a map, and note its other members."""
         part = self.part(key)
         found = {}
+        if part is not None:
+            part.taken |= part.node.items.keys()
         for name, item in part.node.items.items() if part else ():
             if isinstance(item, Scalar):
                 found[name] = item
@@ -201,14 +212,18 @@ class Part:
         known: frozenset[str] = frozenset(),
     ) -> None:
         """Note all members that were not taken as not carried over. One that is not `known` is a mistake."""
+        self.finished = True
         for key, node in self.node.items.items():
             if known and key not in known and not key.startswith("x-"):
+                self.taken.add(key)
                 self._unknown(key, known)
                 continue
             if key in self.taken or key in silent or key.startswith("x-"):
                 continue
-            if isinstance(node, Scalar) and node.value is None:
+            empty = node.value is None if isinstance(node, Scalar) else not node.items
+            if empty or below(general_of(self.path), key) in SILENT:
                 continue
+            self.taken.add(key)
             self.lost(key, (why or {}).get(key, "ensembles have no counterpart"))
 
     def _unknown(self, key: str, known: frozenset[str]) -> None:

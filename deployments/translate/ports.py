@@ -48,7 +48,7 @@ def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
         part = Part(notes, path, item)
         host, published = part.text("host_ip"), part.text("published")
         target, protocol = part.text("target"), part.text("protocol") or "tcp"
-        part.rest(silent=frozenset({"mode", "name", "app_protocol"}))
+        part.rest()
     elif isinstance(item, Scalar) and (match := _SHORT.fullmatch(item.text)):
         host, published = match["host"] or "", match["published"] or ""
         target, protocol = match["target"], match["protocol"] or "tcp"
@@ -78,6 +78,7 @@ def _ports(notes: Notes, path: str, item: Tree, copies: int) -> Iterable[Port]:
         if len(inside) != 1:
             notes.lost(path, item.mark, "the two ranges differ in length", "give both the same length")
             return []
+        notes.lost(path, item.mark, f"any free port of {published}: it is {outside[0]} here")
         outside = outside[:1]
     notes.count(limits.PROJECT_PORTS, len(inside) * copies, path, item.mark)
     return (

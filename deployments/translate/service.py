@@ -11,12 +11,11 @@ from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
 from deployments.ensemble.names import MAX_IMAGE, NODE_NAME, is_image
 from deployments.ensemble.problems import Mark
-from deployments.ensemble.text.tree import Scalar
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build
 from deployments.translate.container import read_container
-from deployments.translate.environment import read_environment
+from deployments.translate.environment import read_environment, read_label_files
 from deployments.translate.health import read_health
 from deployments.translate.notes import Part
 from deployments.translate.ports import Port, read_ports
@@ -32,12 +31,8 @@ from deployments.translate.updates import read_updates
 
 # The member in which a service says what only this program reads, and the node of a service that names none.
 OWN, NODE = "x-dms", "node1"
-# These members mean the same in an ensemble, or make no difference to the workload.
-SILENT = frozenset({"profiles", "attach"})
 # With these values of `network_mode`, Docker puts a container on its default bridge.
 BRIDGE_MODES = ("bridge", "default")
-# These values say what holds anyway.
-USUAL = {"runtime": "runc", "isolation": "default"}
 # Other policies (daily, weekly, every_12h) ask the registry from time to time. They become `always`, which asks at
 # each start and so never too rarely.
 PULL_POLICIES = {"missing": "missing", "if_not_present": "missing", "build": "missing", "never": "never"}
@@ -116,17 +111,15 @@ def read_service(
         aliases=_aliases(service),
         links=_links(service),
     )
+    if found.sizing.pids:
+        found.execution["pids_limit"] = found.sizing.pids
     _note_sharing(service)
     if deploy is not None:
-        deploy.rest(why=WHY, silent=frozenset({"labels"}), known=members.DEPLOY)
-    usual = {key for key, value in USUAL.items() if _plain(service, key) == value}
-    service.rest(why=WHY, silent=SILENT | usual, known=members.SERVICE)
+        deploy.rest(why=WHY, known=members.DEPLOY)
+    if service.text("isolation") not in ("", "default"):
+        service.lost("isolation", "it is for Windows")
+    service.rest(why=WHY, known=members.SERVICE)
     return found
-
-
-def _plain(service: Part, key: str) -> str:
-    node = service.node.items.get(key)
-    return node.text if isinstance(node, Scalar) else ""
 
 
 def _execution(
@@ -148,10 +141,12 @@ def _execution(
             found[ours] = text
     if policy := service.text("pull_policy"):
         found["pull_policy"] = PULL_POLICIES.get(policy, "always")
+        if policy not in (*PULL_POLICIES, "always"):
+            service.lost("pull_policy", f"{policy[:40]}: the registry is asked at each start")
     elif "build" not in found and not service.text("image"):
         # The name is made up here. A registry may have somebody else's image of that name.
         found["pull_policy"] = "never"
-    found |= read_container(service)
+    found |= read_container(service, read_label_files(service, contents, environ))
     if service.true("privileged"):
         found["privileged"] = True
         to_allow(service, "privileged", "privileged")
@@ -173,7 +168,10 @@ def _image(name: str, service: Part, project: str) -> str:
     if not image and service.node.items.get("build") is not None:
         # Compose gives this name to the image that it builds.
         image = f"{project}-{name}".lower() if project else name.lower()
-    if not image:
+    if not image and service.take("provider") is not None:
+        said = "a provider, which is a program beside compose, makes this service"
+        service.notes.refuse(service.at("provider"), service.mark("provider"), said, "write `image: NAME`")
+    elif not image:
         service.notes.refuse(
             service.path, service.node.mark, "the service has no image", "write `image: NAME`"
         )
@@ -207,7 +205,7 @@ def _place(service: Part) -> tuple[str, bool]:
 
 
 def _note_sharing(service: Part) -> None:
-    """Note the namespaces that the service cannot share with others."""
+    """Note the namespaces that the service cannot share with others, and the restarts."""
     for key in ("network_mode", "pid", "ipc"):
         text = service.text(key)
         if text in ("", "bridge", "default", "private", "shareable", "host"):
@@ -215,6 +213,11 @@ def _note_sharing(service: Part) -> None:
         if key == "network_mode" and (text == NO_NETWORK or text.startswith(("service:", "container:"))):
             continue  # `assemble` knows the names of the others
         service.lost(key, WHY["network_mode"] if key == "network_mode" else f"sharing {key}")
+    if service.rows("links"):
+        service.lost("links", "the names work, but it does not restart together with the linked services")
+    for key in ("uts", "userns_mode", "cgroup"):
+        if (text := service.text(key)) not in ("", "host"):
+            service.lost(key, f"{text[:40]}: the default of the node's engine counts")
 
 
 def _replicas(service: Part, deploy: Part | None) -> int:

@@ -20,6 +20,8 @@ DISK: Final = "0"
 _BYTES = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*([kmgtKMGT]?)(?:[iI]?[bB])?")
 _POWERS = {"": 0, "k": 1, "m": 2, "g": 3, "t": 4}
 _VENDORS = {"nvidia": "NVIDIA", "amd": "AMD"}
+# NVIDIA's toolkit gives these capabilities to a container that asks for a GPU.
+_GRANTED = frozenset({"gpu", "nvidia", "compute", "utility"})
 
 
 @dataclass(slots=True)
@@ -35,6 +37,7 @@ class Sizing:
     gpus: list[dict[str, Any]] = field(default_factory=list)
     assumed: list[str] = field(default_factory=list)
     limits: dict[str, str] = field(default_factory=dict)
+    pids: str = ""
 
 
 def read_sizing(service: Part, deploy: Part | None) -> Sizing:
@@ -62,10 +65,14 @@ def read_sizing(service: Part, deploy: Part | None) -> Sizing:
         found.limits["cpu"] = most_cores or OFFER
     if least_ram or not most_ram:
         found.limits["ram"] = most_ram or OFFER
+    found.pids = limits.text("pids") if limits else ""
     if reserved is not None:
         _devices(reserved, found)
     _gpus_key(service, found)
-    if service.text("runtime") == "nvidia" and not found.gpus:
+    runtime = service.text("runtime")
+    if runtime not in ("", "runc", "nvidia"):
+        service.lost("runtime", f"the runtime {runtime[:40]}: the engine's usual one runs the service")
+    if runtime == "nvidia" and not found.gpus:
         # So files asked for GPUs before `devices`.
         service.lost("runtime", "all GPUs: one is asked for", "write `gpus:` with their number")
         found.gpus.append({"vendor": _VENDORS["nvidia"]})
@@ -160,15 +167,17 @@ def _device(device: Part, found: Sizing, *, always: bool = False) -> None:
     one: dict[str, Any] = {"vendor": _VENDORS[driver]} if driver in _VENDORS else {}
     if driver and not one:
         device.lost("driver", f"the driver {driver[:40]}")
+    if further := sorted(set(kinds or ()) - _GRANTED):
+        device.lost("capabilities", f"the driver's {', '.join(further)[:60]}: only computing is asked for")
     ids = [item for _, item in device.rows("device_ids")]
     count = device.text("count")
+    device.rest(why={"options": "options of the GPU's driver"})
     number = len(ids) or (int(count) if count.isascii() and count.isdigit() and len(count) < 10 else 0)
     if number > SERVICE_GPUS.most:
         device.notes.refuse(device.path, device.node.mark, SERVICE_GPUS.exceeded, "write several entries")
         return
     device.notes.count(PROJECT_VALUES, number, device.path, device.node.mark)
     if ids:
-        device.rest(silent=frozenset({"options"}))
         for item in ids:
             text = item.text if isinstance(item, Scalar) else ""
             plain = text.isascii() and text.isdigit() and len(text) < 5
@@ -183,4 +192,3 @@ def _device(device: Part, found: Sizing, *, always: bool = False) -> None:
         )
         number = 1
     found.gpus += [dict(one) for _ in range(number)]
-    device.rest(silent=frozenset({"options"}))

@@ -138,7 +138,7 @@ def test_the_file_in_the_folder_is_deployed_with_what_lies_beside_it(
         (tmp_path / name).write_text(text)
     monkeypatch.chdir(tmp_path)
     answer = onboarded.json("deploy", "--name", "beside", "--wait")
-    assert [item["path"] for item in answer["warnings"]] == ["services.asks_it"]
+    assert [item["path"] for item in answer["warnings"]] == ["services.asks_it", "services.asks_it.links"]
     assert answered(port, "/sub/x.txt") == "from the page\n"
     shown = onboarded.json("show", answer["id"])
     wait_for(lambda: "a secret" in log_of(onboarded, shown, "asks-it"), what="the log")

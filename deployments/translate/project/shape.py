@@ -5,6 +5,8 @@ Rules go by this form. A key's name alone says nothing: a service may be called 
 
 from __future__ import annotations
 
+import re
+from functools import lru_cache
 from typing import Final
 
 SECTIONS: Final = ("services", "volumes", "networks", "configs", "secrets", "models")
@@ -22,6 +24,28 @@ _NAMED: Final = frozenset(SECTIONS) | of_service("networks depends_on models uli
 PAIRS: Final = frozenset({"networks.*.labels", "volumes.*.labels"}) | of_service(
     "annotations environment labels sysctls deploy.labels build.args build.labels build.additional_contexts build.ssh"
 )
+# Only these members may be passed over without a note.
+SILENT: Final = (
+    # The loader reads them.
+    frozenset({"name"})
+    | of_service("profiles")
+    # Compose does nothing with them on Linux and without Swarm.
+    | {"version"}
+    | of_service("deploy.labels ports[].mode ports[].name ports[].app_protocol volumes[].consistency")
+    # It says only which logs `up` prints.
+    | of_service("attach")
+)
+# One step of a path: an index, a key in quotes, or a bare key.
+_STEP = re.compile(r"""(\[\d+\])|\['(?:[^'\\]|\\.)*'\]|\["(?:[^"\\]|\\.)*"\]|[^.\[]+""")
+
+
+@lru_cache(maxsize=1024)
+def general_of(path: str) -> str:
+    """Return the general form of a path: `services.web.ports[0]` is `services.*.ports[]`."""
+    general = ""
+    for step in _STEP.finditer(path):
+        general = f"{general}[]" if step[1] else below(general, step[0])
+    return general
 
 
 def below(general: str, key: str) -> str:

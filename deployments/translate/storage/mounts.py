@@ -93,8 +93,13 @@ class Sources:
     def _one(self, name: str, one: Part) -> None:
         if said := one.text("name"):
             self.declared[name] = self._exactly(said)
-        if one.true("external"):
-            self.declared[name] = self._exactly(one.text("name") or name)
+        old = one.part("external") if isinstance(one.take("external"), Mapping) else None
+        if old is not None or one.true("external"):
+            before = self.declared[name]
+            self.declared[name] = self._exactly((old and old.text("name")) or one.text("name") or name)
+            if old is not None and before != self.declared[name]:
+                # Releases up to 0.2 did not read `external: {name: ..}`, and made a volume of the project.
+                self.formerly.setdefault(self.declared[name], []).append(before)
             self.external.append(self.declared[name])
             one.lost(
                 "external", "what an external volume holds; on a node it begins empty in the owner's folder"
@@ -114,7 +119,7 @@ class Sources:
                 )
             else:
                 one.lost("driver_opts", "a local volume without options stands for it")
-        one.rest(silent=frozenset({"labels"}), known=members.VOLUME)
+        one.rest(known=members.VOLUME)
 
 
 def volume_name(text: str) -> str:

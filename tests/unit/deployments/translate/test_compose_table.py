@@ -6,6 +6,7 @@ import json
 import re
 
 import pytest
+import yaml
 
 from deployments.translate import members, translate
 from tests.support.require import ROOT
@@ -150,6 +151,31 @@ def test_the_page_says_what_becomes_of_a_member(name: str, said: str) -> None:
     elif said == "not carried":
         assert listed
         assert name not in done.ensemble.allocations["web"].execution.params
+
+
+# The judge needs no GPU, names each project itself, and compares one container of a service. On old engines, Compose
+# sets no hardware address.
+HELD_BY = {
+    "file name": "unit/deployments/translate/test_compose_project.py::test_the_projects_name",
+    "mac_address": "unit/workers/test_docker_options.py::test_harmless_options_need_no_allowance",
+    "gpus": "unit/deployments/translate/test_compose_members.py::test_gpus_are_asked_for_by_their_number",
+    "scale": "unit/deployments/translate/test_compose_members.py::test_scale_is_the_number_of_copies",
+}
+
+
+def test_the_judge_has_seen_every_member_that_is_called_the_same() -> None:
+    seen: set[str] = set()
+    for file in (ROOT / "tests" / "e2e" / "judge" / "cases").glob("*/*.yaml"):
+        # This loader takes `!reset` as it takes any tag, and leaves `<<` as a key.
+        for document in yaml.load_all(file.read_text(), yaml.BaseLoader):
+            seen |= {f"file {key}" for key in document}
+            seen |= {key for service in document.get("services", {}).values() for key in service}
+    same = {name for name, said in table("Members of a service").items() if said == "same"}
+    same |= {f"file {name}" for name, said in table("Members of the file").items() if said == "same"}
+    assert sorted(same - seen - HELD_BY.keys()) == [], "add them to a case of the judge"
+    for test in HELD_BY.values():
+        file, _, name = test.partition("::")
+        assert f"def {name}(" in (ROOT / "tests" / file).read_text()
 
 
 @pytest.mark.parametrize(

@@ -472,7 +472,8 @@ services:
     assert spec(done, "worker").execution.params["build"] == build
     other = spec(done, "other").execution.params
     assert (other["image"], other["build"]) == ("other", {"context": digest, "dockerfile_inline": "FROM x"})
-    allow, ssh = done.not_carried
+    allow, ssh, cache = done.not_carried
+    assert cache.path == "services.web.build.cache_from"
     assert "the node's owner must allow it" in allow.message and "a build gets none" in ssh.message
     # A site of an earlier release would look for the image.
     assert done.ensemble is not None
