@@ -12,6 +12,7 @@ x-site: &site
     DMS_HOME: ${DMS_HOME:-/var/lib/dmsweb}
     DMS_BIND: ${DMS_BIND:-127.0.0.1}
     DMS_PORT: ${DMS_PORT:-8765}
+    DMS_ENGINE_SOCKET: ${DOCKER_SOCKET:-/var/run/docker.sock}
     DATABASE_URL: postgresql://dms@%2Frun%2Fpostgresql/dms
     REDIS_URL: unix:///run/redis/redis.sock
   volumes:

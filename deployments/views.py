@@ -18,6 +18,7 @@ from deployments.ensemble.keywords import keywords
 from deployments.ensemble.secrets import secrets_of
 from deployments.models import Deployment
 from deployments.open.selectors import publications_of
+from deployments.pages.allowances import BUTTON, give_posted, lacking_in, lacking_in_text, names_allowance
 from deployments.pages.detail import deployment_page
 from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
@@ -31,6 +32,8 @@ from deployments.services.succession import succession_of
 from deployments.sharing.selectors import colleagues, parties
 from deployments.sharing.teams import own_teams
 from deployments.template.views import beginning, form_of, values_in
+from deployments.translate.allowed import with_one_command
+from deployments.version.selectors import ensemble_in
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
@@ -91,6 +94,8 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "succession": succession_of(deployment, identity),
         "may_leave": deployment.pk in levels_of(identity),
     }
+    if context["may_start"] and deployment.status == states.FAILED and names_allowance(deployment.reasons):
+        context["lacking"] = lacking_in(request, ensemble_in(deployment.version_id), deployment.owner)
     return render(request, "deployments/detail.html", context)
 
 
@@ -163,6 +168,7 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     """Start an ended deployment again, or ask first because of its price."""
     deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
     try:
+        give_posted(request, deployment.owner)
         answer = invoke(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -205,7 +211,8 @@ def deployment_delete(request: HttpRequest, pk: str) -> HttpResponse:
 def deployment_new(request: HttpRequest) -> HttpResponse:
     """Show the editor; a POST deploys or plans the ensemble in it."""
     if request.method == "POST":
-        return _plan(request) if "plan" in request.POST else _deploy(request)
+        planning = "plan" in request.POST or (BUTTON in request.POST and "planned" in request.POST)
+        return _plan(request) if planning else _deploy(request)
     chosen = {example.name: example for example in examples()}.get(request.GET.get("example", ""))
     again = request.GET.get("again", "")
     if not again:
@@ -236,7 +243,7 @@ def deployment_check(request: HttpRequest) -> JsonResponse:
             "price": "" if parsed.faults else price_here(identity_of(request), source),
         }
         return JsonResponse(parsed.document() | _secrets(request, parsed, source) | more)
-    differs = [problem.document() for problem in done.not_carried]
+    differs = [problem.document() for problem in with_one_command(done).not_carried]
     errors = [problem.document() for problem in done.errors]
     return JsonResponse({"valid": not errors, "errors": errors, "warnings": differs})
 
@@ -257,6 +264,7 @@ def _secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[str, obj
 def _deploy(request: HttpRequest) -> HttpResponse:
     source = request.POST.get("source", "")
     try:
+        give_posted(request, identity_of(request))
         answer = invoke(request, NEW, _asked(request, converted(source)))
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -280,6 +288,7 @@ def _asked(request: HttpRequest, source: str) -> dict[str, object]:
 def _plan(request: HttpRequest) -> HttpResponse:
     source = request.POST.get("source", "")
     try:
+        give_posted(request, identity_of(request))
         answer = invoke(request, PLAN, _asked(request, converted(source)))
     except Refusal as refusal:
         return _editor(request, source, refusal)
@@ -292,7 +301,10 @@ def _plan(request: HttpRequest) -> HttpResponse:
         "used_by_others": "used by others on the machine",
     }
     amounts += [(words.get(name, name), answer["totals"][name]) for name in PLAN_ORDER]
-    return _editor(request, source, plan=answer, plan_amounts=amounts)
+    lacking = (
+        lacking_in_text(request, source, identity_of(request)) if names_allowance(answer["reasons"]) else []
+    )
+    return _editor(request, source, plan=answer, plan_amounts=amounts, lacking=lacking)
 
 
 def _editor(
@@ -309,6 +321,9 @@ def _editor(
         "keywords": keywords(),
         "refusal": refusal,
         "problems": problems_of(source, refusal) if refusal else [],
+        "lacking": lacking_in_text(request, source, identity_of(request))
+        if refusal and refusal.code == "confinement"
+        else [],
         "may_deploy": invocation.may(identity_of(request), NEW),
         "teams": own_teams(identity_of(request), NEW),
         "team": request.POST.get("team", ""),

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from capabilities.rules.refusal import Reason
 from deployments.ensemble.model import SHARED_NETWORK
-from deployments.rules.host_paths import host_path, reaches_engine
-from node.allowance.rules import Way, covers, for_device, for_path, instead_of, name_of
+from deployments.rules.host_paths import host_path, means_engine, reaches_engine
+from node.allowance.rules import DOCKER_SOCKET, Way, covers, fewest, for_device, for_path, instead_of, name_of
 
 # A forbidden option: the allowance that it needs, its path in the document, and a message.
 Found = tuple[str, str, str]
@@ -114,6 +114,11 @@ def allowances_needed(document: Mapping[str, Any]) -> tuple[tuple[str, str], ...
     return tuple(dict.fromkeys((needed, where) for needed, where, _ in _asked(document)))
 
 
+def allowances_missing(document: Mapping[str, Any], allowances: Collection[str]) -> list[str]:
+    """Return the allowances that a V1 ensemble needs beside `allowances`."""
+    return fewest(needed for needed, _, _ in _asked(document) if not covers(allowances, needed))
+
+
 def lacking(
     needed: Sequence[tuple[str, str]], allowances: Collection[str], way: Way = _ANY_WAY
 ) -> tuple[Reason, ...]:
@@ -123,7 +128,14 @@ def lacking(
 
 
 def _reasons(found: Sequence[Found], allowances: Collection[str], way: Way) -> tuple[Reason, ...]:
+    """Return a reason for each option that is not covered. The first one has the command that allows them all."""
     refused = dict.fromkeys(item for item in found if not covers(allowances, item[0]))
+    missing = fewest(allowance for allowance, _, _ in refused)
+    hints = [instead_of(allowance) for allowance, _, _ in refused]
+    if len(missing) > 1:
+        hints[0] = f"do without these options; or, for all {len(missing)} allowances, {way.to(*missing)}"
+    elif missing:
+        hints[0] += f"; or {way.to(*missing)}"
     return tuple(
         Reason(
             check=f"confinement.{name_of(allowance)}",
@@ -131,9 +143,9 @@ def _reasons(found: Sequence[Found], allowances: Collection[str], way: Way) -> t
             path=where,
             needed=f"the node's allowance {allowance}",
             available=", ".join(sorted(allowances)) or "no allowances",
-            hint=f"{instead_of(allowance)}; or {way.to(allowance)}",
+            hint=hint,
         )
-        for allowance, where, message in refused
+        for (allowance, where, message), hint in zip(refused, hints, strict=True)
     )
 
 
@@ -232,8 +244,9 @@ def _source_of(text: str) -> str:
 def _source(text: str, where: str, folder: str, read_only: bool = False) -> Iterator[Found]:
     inside = bool(folder) and host_path(text, folder) == "inside"
     if reaches_engine(text) and not inside:
-        yield "docker_socket", where, f"{text!r} leads to the container engine's socket"
-    if not inside and host_path(text, folder):
+        said = f"{text!r} leads to the container engine's socket, which gives the whole machine away"
+        yield DOCKER_SOCKET, where, said
+    if not inside and not means_engine(text) and host_path(text, folder):
         needed = for_path(text, read_only=read_only)
         yield needed, where, f"{text!r} is a path of the host outside the owner's folder"
 

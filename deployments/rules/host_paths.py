@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator
 from typing import Final, Literal
 
+# As the source of a mount, this path means the socket of whichever engine the node uses.
+ENGINE_SOCKET: Final = "/var/run/docker.sock"
 _SOCKET_NAMES: Final = ("docker.sock", "podman.sock", "containerd.sock", "crio.sock", "docker_engine")
 _SOCKETS: Final = (
     "/run/docker.sock",
@@ -41,6 +43,11 @@ def host_path(text: str, folder: str = "") -> Literal["", "inside", "outside"]:
     return "outside"
 
 
+def means_engine(text: str) -> bool:
+    """Return whether `text` is the usual path of the engine's socket, and so no path of this one machine."""
+    return re.fullmatch(r"/+(var/+)?run/+docker\.sock", text) is not None
+
+
 def reaches_engine(text: str) -> bool:
     """Return whether mounting `text` would expose the container engine's socket, also through a parent folder."""
     text = _SCHEME.sub("", text.strip())
@@ -56,7 +63,7 @@ def _leads_to_socket(path: str) -> bool:
     # /proc/<pid>/root and cwd lead to the whole file system.
     if path == "/proc" or path.startswith("/proc/"):
         return True
-    if re.fullmatch(r"/run/user(/\d+)?", path) or path == "/var":
+    if re.fullmatch(r"/run/user(/\d+(/podman)?)?", path) or path == "/var":
         return True
     return path == "/" or any(socket == path or socket.startswith(path + "/") for socket in _SOCKETS)
 

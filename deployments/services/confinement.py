@@ -6,7 +6,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import Ensemble
-from deployments.rules.confinement import allowances_needed, ensemble_violations
+from deployments.rules.confinement import allowances_missing, allowances_needed, ensemble_violations
 from deployments.services.stop import ADVANCE as ADVANCE
 from node.allowance.services import allowed_to, way_to
 from node.models import Node
@@ -16,11 +16,13 @@ def refuse_forbidden(ensemble: Ensemble, node: Node, owner: Identity) -> None:
     """Raise Refusal if the ensemble has options that the node does not allow to this owner."""
     if not allowances_needed(document := ensemble_document(ensemble)):
         return
-    reasons = ensemble_violations(document, allowed_to(node, owner), way_to(node, owner))
-    if reasons:
+    given = allowed_to(node, owner)
+    if reasons := ensemble_violations(document, given, way_to(node, owner)):
+        missing = allowances_missing(document, given)
+        several = f"{owner} needs {len(missing)} allowances on {node.name} for this"
         raise Refusal(
             "confinement",
-            f"{reasons[0].path}: {reasons[0].message}",
+            several if len(missing) > 1 else f"{reasons[0].path}: {reasons[0].message}",
             status=403,
             hint=reasons[0].hint,
             reasons=tuple(reasons),

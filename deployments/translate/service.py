@@ -25,6 +25,7 @@ from deployments.translate.sizing import Sizing, read_sizing
 from deployments.translate.starting.hooks import read_hooks
 from deployments.translate.starting.order import Wait, read_depends_on
 from deployments.translate.starting.process import read_process
+from deployments.translate.storage.engine_socket import with_api_socket
 from deployments.translate.storage.files import Carried
 from deployments.translate.storage.mounts import Sources, read_mounts
 from deployments.translate.updates import read_updates
@@ -101,7 +102,7 @@ def read_service(
         sizing=read_sizing(service, deploy),
         restarts=restarts,
         ports=read_ports(service, replicas),
-        volumes=volumes,
+        volumes=with_api_socket(service, volumes),
         health=read_health(service),
         depends_on=read_depends_on(service),
         node=node,

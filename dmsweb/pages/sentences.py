@@ -26,8 +26,8 @@ class Either:
 
 Phrase = str | Either
 PHRASES: Final[dict[str, Phrase]] = {
-    "/dms/allowance/give": "allow {Allowance}[ {Path}][ on {Node:node}]",
-    "/dms/allowance/withdraw": "withdraw the allowance {Allowance}[ {Path}][ on {Node:node}]",
+    "/dms/allowance/give": "allow {Allowance}[ {Path}][, {More}][ on {Node:node}]",
+    "/dms/allowance/withdraw": "withdraw the allowance {Allowance}[ {Path}][, {More}][ on {Node:node}]",
     "/dms/cap/anchor": "change the anchors of [{Context}|the node]",
     "/dms/cap/delegate": "delegate {Capabilities} to {Subject:site}",
     "/dms/cap/grant": "grant {Capabilities} to {Subject:site}",

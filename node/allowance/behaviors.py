@@ -6,6 +6,8 @@ on the machine.
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from pydantic import Field
 
 from capabilities.services import authorize
@@ -37,6 +39,16 @@ class AllowanceRequest(OnNode):
         description="Names or DIDs of people, ORGANISATION/TEAM, or everybody (includes other sites). "
         "Empty: the caller.",
     )
+    more: list[Annotated[str, Field(max_length=640)]] = Field(
+        default_factory=list,
+        alias="More",
+        max_length=1000,
+        description="Further allowances, each as NAME or as NAME PATH. If one is invalid, nothing changes.",
+    )
+
+    def named(self) -> list[tuple[str, str]]:
+        """Return name and path of each allowance."""
+        return [(self.allowance, self.path), *(one.partition(" ")[::2] for one in self.more)]
 
 
 class AllowanceItem(Message):
@@ -91,12 +103,12 @@ def allowances_list(call: Call, request: OnNode) -> AllowancesResponse:
 @behavior(GIVE, request=AllowanceRequest, response=AllowancesResponse, changes=True)
 def allowance_given(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Give an allowance to people, teams or everybody."""
-    allowance_give(call, request.allowance, request.path, request.whom)
+    allowance_give(call, request.named(), request.whom)
     return _answer(call)
 
 
 @behavior("/dms/allowance/withdraw", request=AllowanceRequest, response=AllowancesResponse, changes=True)
 def allowance_withdrawn(call: Call, request: AllowanceRequest) -> AllowancesResponse:
     """Withdraw an allowance. Running workloads go on, but cannot start again."""
-    allowance_withdraw(call, request.allowance, request.path, request.whom)
+    allowance_withdraw(call, request.named(), request.whom)
     return _answer(call)

@@ -8,7 +8,7 @@ from django.utils import timezone
 
 from capabilities.audit.recorder import Recorded
 from capabilities.models import Identity, Team
-from node.allowance.rules import ALLOWANCES, DEVICES, EVERYBODY, name_of
+from node.allowance.rules import EVERYBODY, lets, name_of
 
 
 class Allowance(Recorded):
@@ -63,10 +63,7 @@ class Allowance(Recorded):
     @property
     def meaning(self) -> str:
         """The option that the allowance permits."""
-        if self.path:
-            return f"{'use' if self.name == DEVICES else 'mount'} {self.path}"
-        meaning = ALLOWANCES.get(self.name)
-        return meaning.lets if meaning else "use an allowance that this release does not know"
+        return lets(self.allowance)
 
     @property
     def for_everybody(self) -> bool:

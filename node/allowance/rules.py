@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import posixpath
 import shlex
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 HOST_PATHS: Final = "host_paths"
 DEVICES: Final = "devices"
 DEFAULT_RIGHTS: Final = "default_rights"
+DOCKER_SOCKET: Final = "docker_socket"
 DEVICE_FOLDER: Final = "/dev/"
 # The bid request of another site does not name its paths. The commit does, and is checked again.
 UNNAMED: Final = " ?"
@@ -50,8 +51,8 @@ ALLOWANCES: Final[Mapping[str, Meaning]] = {
         lets="use devices of the machine: all of them, or one",
         instead="leave the device out; ask for GPUs under resources.gpus",
     ),
-    "docker_socket": Meaning(
-        lets="mount the container engine's socket, which gives every right on the machine",
+    DOCKER_SOCKET: Meaning(
+        lets="mount the container engine's socket, which gives the whole machine away",
         instead="leave the engine's socket out",
     ),
     HOST_PATHS: Meaning(
@@ -76,6 +77,15 @@ ALLOWANCES: Final[Mapping[str, Meaning]] = {
 def name_of(allowance: str) -> str:
     """Return the name of an allowance without its path."""
     return allowance.partition(" ")[0]
+
+
+def lets(allowance: str) -> str:
+    """Return what an allowance lets a workload do."""
+    name, _, path = allowance.partition(" ")
+    if path:
+        return f"{'use' if name == DEVICES else 'mount'} {path}"
+    meaning = ALLOWANCES.get(name)
+    return meaning.lets if meaning else "use an allowance that this release does not know"
 
 
 def instead_of(allowance: str) -> str:
@@ -115,6 +125,31 @@ def covers(allowances: Collection[str], needed: str) -> bool:
     if needed.endswith(UNNAMED):
         return any(name_of(item) == name_of(needed) for item in allowances)
     return needed.endswith(READ_ONLY) and needed.removesuffix(READ_ONLY) in allowances
+
+
+def fewest(needed: Iterable[str]) -> list[str]:
+    """Return the needs once each, without those that another one covers."""
+    distinct = dict.fromkeys(one.removesuffix(UNNAMED) for one in needed)
+    return [one for one in distinct if not _wider(one) & distinct.keys()]
+
+
+def _wider(needed: str) -> set[str]:
+    return {name_of(needed), needed.removesuffix(READ_ONLY)} - {needed}
+
+
+def from_words(words: Sequence[str]) -> list[tuple[str, str]]:
+    """Return name and path of each allowance in the words of a command, where several paths may follow a name."""
+    found: list[tuple[str, str]] = []
+    for word in words:
+        name, path = found[-1] if found else ("", "")
+        if not found or word in ALLOWANCES or not (name in WITH_PATH or word.startswith("/")):
+            found.append((word, ""))
+        elif path:
+            # As a further path, an empty word would mean all paths. Its quotes make it an invalid one.
+            found.append((name, word.strip() or repr(word)))
+        else:
+            found[-1] = (name, word)
+    return found
 
 
 def read(name: str, path: str = "") -> tuple[str, tuple[Reason, ...]]:
@@ -162,6 +197,11 @@ class Way:
     def command(self, needed: Iterable[str]) -> str:
         """Return the command that gives the allowances."""
         words = [DMS, "allow"]
-        for one in needed:
-            words += one.removesuffix(UNNAMED).split(" ", 1)
-        return shlex.join([*words, "--for", self.whom, *(["--node", self.node] if self.node else [])])
+        paths: dict[str, list[str]] = {}
+        for one in fewest(needed):
+            name, *path = one.split(" ", 1)
+            paths.setdefault(name, []).extend(path)
+        words += (word for name, some in paths.items() for word in (name, *some))
+        for option, value in (("--for", self.whom), ("--node", self.node)):
+            words += [option, value] if value else []
+        return shlex.join(words)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import product
 from uuid import UUID
 
 from django.db import transaction
@@ -65,12 +66,12 @@ def way_for_guests(name: str, option: str = "") -> Way:
     return Way(EVERYBODY, f"an administrator of {name} (other sites need an allowance for everybody)", option)
 
 
-def allowance_give(call: Call, name: str, path: str, whom: Sequence[str]) -> None:
-    """Give an allowance to the people, teams or everybody in `whom`; to the caller if `whom` is empty."""
-    allowance, found = _asked(call, name, path, whom)
+def allowance_give(call: Call, named: Sequence[tuple[str, str]], whom: Sequence[str]) -> None:
+    """Give allowances, each as name and path, to the people, teams or everybody in `whom`; by default to the caller."""
+    allowances, found = _asked(call, named, whom)
     with transaction.atomic():
         Node.objects.select_for_update(no_key=True).get(pk=call.node.pk)
-        for person, team in found:
+        for allowance, (person, team) in product(allowances, found):
             row, made = Allowance.objects.get_or_create(
                 node=call.node,
                 allowance=allowance,
@@ -84,12 +85,12 @@ def allowance_give(call: Call, name: str, path: str, whom: Sequence[str]) -> Non
         freed.send(sender=None, node_id=call.node.pk)
 
 
-def allowance_withdraw(call: Call, name: str, path: str, whom: Sequence[str]) -> None:
-    """Withdraw an allowance from those in `whom`. Running workloads go on, but cannot start again."""
-    allowance, found = _asked(call, name, path, whom)
+def allowance_withdraw(call: Call, named: Sequence[tuple[str, str]], whom: Sequence[str]) -> None:
+    """Withdraw allowances from those in `whom`. Running workloads go on, but cannot start again."""
+    allowances, found = _asked(call, named, whom)
     with transaction.atomic():
         Node.objects.select_for_update(no_key=True).get(pk=call.node.pk)
-        for person, team in found:
+        for allowance, (person, team) in product(allowances, found):
             row = Allowance.objects.filter(
                 node=call.node, allowance=allowance, person=person, team=team
             ).first()
@@ -112,13 +113,16 @@ def everybody_set(node: Node, allowances: Iterable[str], *, by: Identity) -> Non
 
 
 def _asked(
-    call: Call, name: str, path: str, whom: Sequence[str]
-) -> tuple[str, list[tuple[Identity | None, Team | None]]]:
-    """Return the allowance, and the person or team of each item of `whom`. Raises Refusal with every error."""
+    call: Call, named: Sequence[tuple[str, str]], whom: Sequence[str]
+) -> tuple[list[str], list[tuple[Identity | None, Team | None]]]:
+    """Return the allowances, and the person or team of each item of `whom`. Raises Refusal with every error."""
     # An allowance that an earlier release stored can be withdrawn even if this release does not know it.
-    written = f"{name} {path}".strip()
-    known = Allowance.objects.filter(node=call.node, allowance=written).exists()
-    allowance, reasons = (written, ()) if known else read(name, path)
+    known = set(Allowance.objects.filter(node=call.node).values_list("allowance", flat=True))
+    results = [
+        (written, ()) if (written := f"{name} {path}".strip()) in known else read(name, path)
+        for name, path in named
+    ]
+    reasons = tuple(reason for _, faults in results for reason in faults)
     found: list[tuple[Identity | None, Team | None]] = []
     for key in whom or [call.invoker.did]:
         try:
@@ -128,7 +132,7 @@ def _asked(
     if reasons:
         detail = "; ".join(reason.message for reason in reasons)
         raise Refusal("invalid_allowance", detail, status=422, hint=reasons[0].hint, reasons=reasons)
-    return allowance, found
+    return list(dict.fromkeys(allowance for allowance, _ in results)), found
 
 
 def _whom(asker: Identity, key: str) -> tuple[Identity | None, Team | None]:

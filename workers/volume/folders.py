@@ -23,14 +23,14 @@ from typing import Any
 import psutil
 
 from deployments.formats.bundle import FILES_VOLUME
-from deployments.rules.host_paths import reaches_engine
-from node.allowance.rules import HOST_PATHS, Way, covers, for_path
+from deployments.rules.host_paths import means_engine
+from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import Cause, ExecutorError, Mount
+from workers.volume.engine_socket import engine_socket, holds_socket
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
-SOCKET = "docker_socket"
 # The Dockerfile sets this variable.
 IN_CONTAINER = "DMS_IN_CONTAINER"
 
@@ -256,15 +256,16 @@ def _source(
     path = Path(source)
     if path.parent == folder:
         return named_folder(home, owner_did, path.name, make=make)
+    if means_engine(source):
+        _demand_socket(source, allowances)
+        return engine_socket()
     needed = for_path(source, read_only=read_only)
     if not covers(allowances, needed):
         detail = f"volume source {source!r} is a path of the host; use a name, or {Way().to(needed)}"
         raise ExecutorError(Cause.CONFINEMENT, detail)
     resolved = path.resolve()
-    if reaches_engine(str(resolved)) and SOCKET not in allowances:
-        raise ExecutorError(
-            Cause.CONFINEMENT, f"volume source {source!r} leads to the container engine's socket"
-        )
+    if holds_socket(resolved):
+        _demand_socket(source, allowances)
     if HOST_PATHS not in allowances and resolved != Path(for_path(source, read_only=False).partition(" ")[2]):
         # A link may have been created there after the allowance was given.
         detail = (
@@ -291,6 +292,15 @@ def _source(
     if not resolved.exists():
         raise ExecutorError(Cause.START_FAILED, f"volume source {source!r} does not exist on this node")
     return resolved
+
+
+def _demand_socket(source: str, allowances: Collection[str]) -> None:
+    if DOCKER_SOCKET not in allowances:
+        detail = (
+            f"volume source {source!r} leads to the container engine's socket, which gives the whole machine away; "
+            f"leave it out, or {Way().to(DOCKER_SOCKET)}"
+        )
+        raise ExecutorError(Cause.CONFINEMENT, detail)
 
 
 def _is_in_image(path: Path) -> bool:

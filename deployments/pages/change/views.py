@@ -18,6 +18,7 @@ from deployments.change import selectors
 from deployments.change.messages import NUMBER_MAX, ChangePlanResponse
 from deployments.change.selectors import UPDATE
 from deployments.models import Deployment, Version
+from deployments.pages.allowances import give_posted, lacking_in_text
 from deployments.pages.change.forms import ServiceForm, forms_for, forms_sent, written_into
 from deployments.pages.change.review import Draft, gaps_in, lines_of, rebased
 from deployments.pages.editor import converted, problems_of
@@ -60,6 +61,7 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
         return _editor(request, deployment, draft)
     sent = forms_sent(request.POST)
     try:
+        give_posted(request, deployment.owner)
         edited = written_into(converted(text, deployment.name), sent)
         if edited is None:
             return _editor(request, deployment, draft, forms=sent)
@@ -205,6 +207,9 @@ def _editor(
         "forms": forms_for(draft.text) if forms is None else forms,
         "refusal": refusal,
         "problems": problems_of(draft.text, refusal) if refusal else [],
+        "lacking": lacking_in_text(request, draft.text, deployment.owner)
+        if refusal and refusal.code == "confinement"
+        else [],
         "sent": request.POST,
     }
     status = refusal.status if refusal else 200 if forms is None else 400

@@ -14,14 +14,15 @@ from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
 from deployments.formats.entries import FILE
+from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
 from deployments.translate import members
 from deployments.translate.notes import Notes, Part
 from deployments.translate.project.merge import target_of
+from deployments.translate.storage.engine_socket import note_socket
 from deployments.translate.storage.files import Carried
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_.-]+")
-_ENGINE = re.compile(r"/(?:var/)?run/(?:docker|containerd)[./]")
 # Files that many projects mount, and whose names do not show it by an ending.
 _FILE_NAMES = frozenset({"Caddyfile", "Corefile"})
 _FREE_OPTIONS = frozenset({"rw", "ro", "z", "Z", "nocopy", "consistent", "cached", "delegated", ""})
@@ -241,7 +242,7 @@ def read_mounts(
         )
         if begin:
             files = [file for file in files if file["path"] != target] + [{"path": target, BUNDLE: begin}]
-        if source.startswith("/") and not mount.read_only:
+        if source.startswith("/") and not mount.read_only and not source.endswith(".sock"):
             found[target]["create"] = True  # as Docker does
         if formerly := sources.formerly.get(source):
             found[target]["formerly"] = formerly
@@ -281,9 +282,9 @@ def _source(mount: _Mount, path: str, mark: Mark, sources: Sources, *, filled: b
     if mount.kind != "bind":
         notes.lost(path, mark, f"{mount.kind[:20]} mounts: the container's own disk takes its place")
         return None
-    if _ENGINE.search(mount.source):
-        notes.lost(path, mark, "the engine's socket: a workload does not get it")
-        return None
+    if means_engine(mount.source):
+        note_socket(notes, path, mark)
+        return ENGINE_SOCKET
     if mount.source.startswith("/"):
         folder = posixpath.normpath(mount.source).replace("//", "/")
         wanted = folder + (READ_ONLY if mount.read_only else "")

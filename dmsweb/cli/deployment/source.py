@@ -19,13 +19,13 @@ from deployments.ensemble.parse import parse
 from deployments.ensemble.problems import Problem
 from deployments.rules.names import NAME_MAX, name_of
 from deployments.translate import LEFT_OUT, Outline, Translation, outline, services_of, variables_at
-from deployments.translate.allowed import allowance_of
+from deployments.translate.allowed import allowance_of, with_one_command
 from deployments.translate.compose import OF_SERVICE
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.reading import ensemble_text, warned
 from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
 from dmsweb.cli.files.luggage import Luggage
-from node.allowance.rules import EVERYBODY, covers
+from node.allowance.rules import EVERYBODY
 
 # The files that compose takes without -f, in this folder or the nearest one above, and what is merged over them.
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
@@ -122,9 +122,7 @@ def read_source(
     if any(".ports[" in problem.path for problem in done.not_carried):
         done = convert(numbers=replace(NUMBERS, port_own_from=_lowest_port(session)))
     if any(allowance_of(problem) for problem in done.not_carried):
-        given = _allowed(session)
-        different = [one for one in done.not_carried if not covers(given, allowance_of(one))]
-        done = replace(done, not_carried=tuple(different))
+        done = with_one_command(done, _allowed(session))
     return files[0], done
 
 

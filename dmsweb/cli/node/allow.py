@@ -7,16 +7,17 @@ import click
 from capabilities.rules.product import DMS
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, about, on_node, verb
+from node.allowance.rules import from_words
 
 
 @verb(
     "allow",
-    help="Allow workloads a special permission, such as privileged, host_paths with one path (/srv/media, or "
-    "/srv/media:ro for reading), or devices with one device (/dev/dri). "
+    help="Allow workloads special permissions, such as privileged, host_paths with paths (/srv/media, or "
+    "/srv/media:ro for reading), or devices with devices (/dev/dri). Further names may follow. "
     "Without NAME, list what is allowed and what can be allowed.",
 )
 @click.argument("name", required=False)
-@click.argument("path", required=False)
+@click.argument("path", nargs=-1, metavar="[PATH|NAME]...")
 @click.option(
     "--for",
     "whom",
@@ -27,7 +28,12 @@ from dmsweb.cli.common.session import Session, about, on_node, verb
 @click.option("--withdraw", is_flag=True, help="Withdraw the permission. Running workloads continue.")
 @on_node
 def allow(
-    session: Session, name: str | None, path: str | None, whom: tuple[str, ...], withdraw: bool, node: str
+    session: Session,
+    name: str | None,
+    path: tuple[str, ...],
+    whom: tuple[str, ...],
+    withdraw: bool,
+    node: str,
 ) -> None:
     """Invoke /dms/allowance/give, withdraw or list."""
     if name is None:
@@ -38,7 +44,10 @@ def allow(
         behavior, payload = "list", {}
     else:
         behavior = "withdraw" if withdraw else "give"
-        payload = {"Allowance": name, "Path": path or "", "For": list(whom)}
+        first, *others = from_words([name, *path])
+        payload = {"Allowance": first[0], "Path": first[1], "For": list(whom)}
+        if others:  # sites before release 0.3 refuse the member
+            payload["More"] = [" ".join(one).strip() for one in others]
     answer = session.call(f"/dms/allowance/{behavior}", about(node, payload))
 
     def people(out: Output) -> None:

@@ -101,6 +101,7 @@ class Provider:
     jobs: defaultdict[str, PlayedJob] = field(default_factory=lambda: defaultdict(PlayedJob))
     prepared: bool = False  # what stands by
     ports: dict[str, list[int]] = field(default_factory=dict)
+    default_rights: bool = False
 
     def __post_init__(self) -> None:
         self.other.answer = self.answer
@@ -142,6 +143,7 @@ class Provider:
             host="there.example",
             valid_until=timezone.now() + timedelta(minutes=5),
             coordinates=self.coordinates,
+            default_rights=self.default_rights,
         )
         return [
             bid_sign(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import stat
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -133,3 +134,46 @@ def test_use_is_counted_once_and_not_through_links(tmp_path: Path) -> None:
     (tmp_path / "out").symlink_to("/usr")
     assert 100_000 <= used_bytes(tmp_path) < 150_000
     assert used_bytes(tmp_path / "none") == 0
+
+
+@pytest.fixture
+def own_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The path that DOCKER_HOST names, through a link."""
+    (tmp_path / "shared" / "engine").mkdir(parents=True)
+    (tmp_path / "link").symlink_to(tmp_path / "shared")
+    path = tmp_path / "link" / "engine" / "api"
+    os.mknod(path, stat.S_IFSOCK)
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{path}")
+    return path
+
+
+@pytest.mark.parametrize("source", ["/var/run/docker.sock", "/run/docker.sock"])
+def test_the_usual_path_of_the_socket_leads_to_the_nodes_engine(
+    tmp_path: Path, own_socket: Path, source: str
+) -> None:
+    assert made(tmp_path / "home", ("docker_socket",), src=source) == own_socket
+    with pytest.raises(ExecutorError, match=r"whole machine away.*dms allow docker_socket"):
+        made(tmp_path / "home", ("host_paths",), src=source)
+
+
+@pytest.mark.parametrize("source", ["shared", "shared/engine", "shared/engine/api"])
+def test_an_allowed_folder_does_not_give_a_socket_of_any_name_away(
+    tmp_path: Path, own_socket: Path, source: str
+) -> None:
+    path = tmp_path / source
+    assert refused(tmp_path / "home", (f"host_paths {path}",), src=str(path)) is Cause.CONFINEMENT
+    assert made(tmp_path / "home", (f"host_paths {path}", "docker_socket"), src=str(path)) == path
+
+
+def test_a_site_in_containers_mounts_the_socket_by_its_path_on_the_machine(
+    tmp_path: Path, own_socket: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DMS_ENGINE_SOCKET", str(tmp_path / "outside"))
+    assert made(tmp_path / "home", ("docker_socket",), src="/run/docker.sock") == tmp_path / "outside"
+
+
+def test_an_engine_on_the_network_has_no_socket_to_mount(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DOCKER_HOST", "tcp://127.0.0.1:1")
+    assert refused(tmp_path, ("docker_socket",), src="/run/docker.sock") is Cause.START_FAILED

@@ -14,14 +14,15 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, Bid, Deployment
 from deployments.plan.services import plan
 from deployments.remote.services.received_requests import request_answer
-from deployments.rights.rules import Rights
+from deployments.rights.rules import MAY_BE_TIGHT, Rights
 from deployments.rights.services import rights_placed
 from deployments.selectors import warnings_of
 from deployments.submit import read_given, warnings_before
 from node.capability.rules import preferences
 from node.models import Allowance, Node
 from node.outside import OUTSIDE
-from tests.unit.deployments import updating, world
+from tests.unit.deployments import played_site, updating, world
+from tests.unit.node.doorway import House
 from workers.allocation.request import request_of
 
 pytestmark = pytest.mark.django_db
@@ -116,6 +117,23 @@ def test_a_bid_promises_a_guest_default_rights_only_with_the_allowance() -> None
     request_answer(site, requested.document("ab" * 32, 2), timezone.now())
     bids = Bid.objects.order_by("pk")
     assert [Terms.parse(row.bid["Terms"]).default_rights for row in bids] == [False, True]
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("promised", [False, True])
+def test_a_guest_is_warned_unless_the_other_site_promises_default_rights(
+    here: House, there: played_site.Provider, promised: bool
+) -> None:
+    there.default_rights = promised
+    assert MAY_BE_TIGHT in warnings_before(here.root, read_given(tree()))
+    planned = plan(owner=here.root, node=here.node, ensemble=tree()).warnings
+    deployment = placed(here.node, here.root)
+    played_site.bids_in(deployment)
+    deployment.refresh_from_db()
+    assert deployment.allocations.get().node.site
+    assert warnings_of(deployment) == planned
+    commands = [one.hint.partition("to run: ")[2] for one in planned]
+    assert commands == ([] if promised else ["./dms allow default_rights --for everybody"])
 
 
 @pytest.mark.parametrize("value", ["loose", True, ["tight"]])

@@ -191,6 +191,7 @@ def test_volumes() -> None:
         "/data": ("shop_data", False),
         "/host": ("/srv/host", True),
         "/named": ("shop_named", True),
+        "/var/run/docker.sock": ("/var/run/docker.sock", False),
     }
     assert spec(done).execution.params["unnamed_volumes"] == ["/anonymous"]
     assert len(lost(done)) == 5

@@ -1,0 +1,54 @@
+"""A compose file gets the socket of the node's engine, here one of the test's own, once the owner has allowed it."""
+
+from __future__ import annotations
+
+import shlex
+import tempfile
+from pathlib import Path
+
+import docker
+import pytest
+
+from tests.e2e.test_examples import log_of
+from tests.support.own_engine import own_engine
+from tests.support.site import running_site
+from workers.executors.docker.images import base
+
+FILE = """
+x-probe: &probe
+  image: dms.local/base:1
+  command: [sh, -c, "stat -L -c '%F %i' /var/run/docker.sock; exec sleep 600"]
+  init: true
+services:
+  mounts: {<<: *probe, volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro", "FOLDER:/data"]}
+  asks: {<<: *probe, use_api_socket: true}
+"""
+
+
+@pytest.mark.long
+@pytest.mark.timeout(400)
+def test_the_socket_is_refused_allowed_and_withdrawn(tmp_path):
+    file = tmp_path / "compose.yaml"
+    file.write_text(FILE.replace("FOLDER", str(tmp_path / "data")))
+    with (
+        own_engine(Path(tempfile.mkdtemp(prefix="dms-engine-"))) as engine,
+        running_site({"DOCKER_HOST": engine.address}) as site,
+    ):
+        with docker.APIClient(engine.address, version="auto") as client:
+            base.ensure(client, timeout_s=120)
+        site.cli("onboard")
+        refused = site.cli("deploy", "-f", str(file), "--wait", check=False)
+        assert refused.returncode == 1
+        assert "gives the whole machine away" in refused.stderr
+        command = shlex.split(refused.stderr.rpartition("to run: ./dms ")[2])
+        site.cli(*command)
+        key = site.json("deploy", "-f", str(file), "--wait")["id"]
+        wanted = f"socket {Path(engine.address.removeprefix('unix://')).stat().st_ino}"
+        shown = site.json("show", key)
+        assert [log_of(site, shown, name).strip() for name in ("mounts", "asks")] == [wanted] * 2
+        site.cli("allow", "docker_socket", "--withdraw")
+        assert site.json("show", key)["status"] == "Running"
+        site.cli("shutdown", key, "--wait")
+        again = site.cli("start", key, "--wait", check=False)
+        assert again.returncode == 1
+        assert "./dms allow docker_socket" in again.stderr

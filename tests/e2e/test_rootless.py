@@ -1,0 +1,44 @@
+"""A site on a rootless engine with version 2 control groups: limits, a health check and Open."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import docker
+import httpx
+import pytest
+
+from tests.e2e.working import allocation, deploy, ensemble, onboard_when_free
+from tests.support.rootless import rootless_engine
+from tests.support.services import wait_for
+from tests.support.site import running_site
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+SERVE = "mkdir /w; cd /sys/fs/cgroup; cat memory.max cpu.max > /w/index.html; exec httpd -f -p 8080 -h /w"
+# The guest is emulated, and so takes many times as long for everything.
+PATIENCE_S = 600
+SLOW = {"DMS_DOCKER_TIMEOUT_S": "300", "DMS_DOCKER_PROBE_TIMEOUT_S": "60"}
+
+
+def test_a_service_is_limited_checked_and_opened_on_a_rootless_engine():
+    with rootless_engine() as address, running_site({"DOCKER_HOST": address, **SLOW}) as site:
+        with closing(docker.DockerClient(base_url=address)) as client:
+            facts = client.info()
+        assert facts["CgroupVersion"] == "2"
+        assert "name=rootless" in facts["SecurityOptions"]
+        onboard_when_free(site)
+        check = {"type": "http", "endpoint": "http://localhost:8080/", "interval": "5s", "timeout": "30s"}
+        tree = ensemble(SERVE, healthcheck=check)
+        tree["allocations"]["one"]["resources"]["cpu"] = {"cores": 0.5}
+        made = deploy(site, tree, Name="page")
+
+        def settled():
+            found = allocation(site, made)
+            return found if found["health"] == "healthy" or found["status"] == "failed" else None
+
+        found = wait_for(settled, timeout_s=PATIENCE_S, what="a healthy service", every_s=2)
+        assert (found["health"], found["attempt"]) == ("healthy", 1), found
+        host = urlsplit(site.json("publish", "page", "8080", "--to", "everybody")["address"]).netloc
+        page = httpx.get(site.url, headers={"Host": host}, trust_env=False, timeout=120)
+        assert page.text == f"{64 << 20}\n50000 100000\n"

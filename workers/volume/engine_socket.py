@@ -1,0 +1,37 @@
+"""Finds the socket of the node's container engine, wherever DOCKER_HOST, Podman or a rootless engine has put it."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+from deployments.rules.host_paths import reaches_engine
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine, candidates
+
+UNIX: Final = "unix://"
+# A site in containers sees the socket at the usual path. This variable has the path on the machine.
+ON_THE_MACHINE: Final = "DMS_ENGINE_SOCKET"
+
+
+def engine_socket() -> Path:
+    """Return the path on the machine of the socket that the node uses. ExecutorError if the engine has none."""
+    if named := os.environ.get(ON_THE_MACHINE):
+        return Path(named)
+    address = os.environ.get("DOCKER_HOST")
+    if not address:
+        engine = Engine()
+        engine.client().close()  # of several engines, the node uses the first that answers
+        address = engine.address
+    if not address.startswith(UNIX):
+        detail = "this node reaches its container engine over the network, so it has no socket to mount"
+        raise ExecutorError(Cause.START_FAILED, f"{detail}; give the workload a DOCKER_HOST of its own")
+    return Path(address.removeprefix(UNIX))
+
+
+def holds_socket(path: Path) -> bool:
+    """Say whether a resolved path is an engine's socket or a folder above one, also if the engine is stopped."""
+    local = [one.removeprefix(UNIX) for one in candidates(os.environ, os.getuid()) if one.startswith(UNIX)]
+    sockets = [Path(one) for one in (*local, os.environ.get(ON_THE_MACHINE)) if one]
+    return reaches_engine(str(path)) or any(one.resolve().is_relative_to(path) for one in sockets)
