@@ -29,6 +29,7 @@ from deployments.models import (
     QueueGroup,
     Quota,
     Secret,
+    ServiceToken,
     Sharing,
     Update,
     UsageHour,
@@ -302,6 +303,16 @@ class VisitAdmin(ReadOnlyAdmin):
     list_select_related = ["address", "identity"]
     search_fields = ["address__name", "identity__name"]
     exclude = ["login", "digest"]
+
+
+@admin.register(ServiceToken)
+class ServiceTokenAdmin(ReadOnlyAdmin):
+    """Tokens with which programs reach services."""
+
+    list_display = ["key", "name", "address", "identity", "created_at", "expires_at"]
+    list_select_related = ["address", "identity"]
+    search_fields = ["key", "name", "address__name", "identity__name"]
+    exclude = ["digest"]
 
 
 @admin.register(Secret)

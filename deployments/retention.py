@@ -10,6 +10,7 @@ from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
 from deployments.exec.services import execs_forget
 from deployments.models import Allocation
+from deployments.open.token.services import tokens_forget
 from deployments.open.visits import visits_forget
 from deployments.removal import deployments_forget
 from deployments.rules.states import TRANSFER_OPEN
@@ -126,6 +127,7 @@ RULES: list[Rule] = [
         why="unused tickets are deleted within minutes, visits two weeks after they began",
         by=visits_forget,
     ),
+    Swept(model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget),
     Aged(
         model="deployments.Transfer",
         why="one for each copy of a volume, until some months after its end",

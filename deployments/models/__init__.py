@@ -11,7 +11,7 @@ from deployments.models.allocation import (
 from deployments.models.bids import Bid, BidRequest
 from deployments.models.deployment import DOCUMENTS, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
-from deployments.models.open import Access, Visit, WebAddress
+from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.price import PriceLimit
 from deployments.models.queue import QueueGroup
 from deployments.models.quota import Quota
@@ -45,6 +45,7 @@ __all__ = [
     "QueueGroup",
     "Quota",
     "Secret",
+    "ServiceToken",
     "Share",
     "Sharing",
     "Transfer",

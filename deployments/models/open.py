@@ -1,4 +1,4 @@
-"""The addresses under which browsers open ports of services, and the visits of people there."""
+"""The addresses under which browsers open ports of services, the visits of people there, and the tokens of programs."""
 
 from __future__ import annotations
 
@@ -96,3 +96,27 @@ class Visit(models.Model):
 
     def __str__(self) -> str:
         return f"{self.identity} at {self.address}"
+
+
+class ServiceToken(models.Model):
+    """The access of a program to one web address. It counts while its creator may open the deployment."""
+
+    address = models.ForeignKey(WebAddress, on_delete=models.CASCADE, related_name="tokens")
+    deployment = models.ForeignKey(
+        "deployments.Deployment",
+        on_delete=models.CASCADE,
+        related_name="+",
+        help_text="The token opens no other deployment of the name.",
+    )
+    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="service_tokens")
+    name = models.CharField(max_length=64, blank=True, help_text="A note that says who uses the token.")
+    key = models.CharField(max_length=20, editable=False, help_text="The beginning of its text.")
+    digest = models.CharField(max_length=64, unique=True, editable=False, help_text="The digest of its text.")
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    expires_at = models.DateTimeField(db_index=True)
+
+    class Meta:
+        ordering = ["-created_at"]
+
+    def __str__(self) -> str:
+        return f"{self.key} for {self.address}"

@@ -22,9 +22,10 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble import parse
 from deployments.ensemble.manifest import manifest_key
 from deployments.ensemble.model import Ensemble
-from deployments.models import Access, Deployment, Version, WebAddress
+from deployments.models import Access, Deployment, ServiceToken, Version, WebAddress
 from deployments.open.rules import PUBLISH, domain_named, public_words, secret_digest
 from deployments.open.selectors import Publication, addresses, is_public
+from deployments.open.token.services import tokens_revoke
 from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on
 from deployments.services.timeline import announce, record
@@ -54,16 +55,28 @@ def open_to_all(address: WebAddress, deployment_id: str | None, link: str, now: 
 
 
 def publications_pass_on(new: Deployment, ensemble: Ensemble, *, replaces: bool, now: datetime) -> None:
-    """Move the publications of the former version to a new deployment, and say so on its timeline.
+    """Move the publications and service tokens of the former version to a new deployment, and say so on its timeline.
 
     The former version is a deployment of the same owner and name that the new one replaces, or that has just ended.
     A second copy stays private, and so does a deployment that only uses the name of an old one again.
     A publication keeps its publisher, who must be allowed to publish the new deployment, too.
     """
     lately = now - timedelta(seconds=NUMBERS.publication_passed_on_s)
+
+    def succeeds(old: Deployment) -> bool:
+        return replaces or (old.completed_at > lately if old.completed_at else old.stopping)
+
+    tokens = ServiceToken.objects.filter(
+        address__owner=new.owner, address__deployment_name=new.name, address__only="", expires_at__gt=now
+    )
+    names = _labels(ensemble)
+    former = tokens.exclude(deployment=new).select_related("address", "deployment")
+    if moved := [one.pk for one in former if one.address.service in names and succeeds(one.deployment)]:
+        ServiceToken.objects.filter(pk__in=moved).update(deployment=new)
+        record(new, EventKind.NOTICE, "the service tokens of the former version now open this one")
     for address, old, publisher in _of_former_versions(new, ensemble, now):
         private = f"port {address.port} of {address.allocation} is not public"
-        if not (replaces or (old.completed_at > lately if old.completed_at else old.stopping)):
+        if not succeeds(old):
             record(new, EventKind.NOTICE, f"{private}; that of {old} is")
         elif lacks_on(publisher, new, PUBLISH):
             record(
@@ -106,12 +119,13 @@ def _labels(ensemble: Ensemble) -> dict[str, str]:
 
 
 def publications_follow(deployment: Deployment) -> None:
-    """End the publications of the services that a deployment has dropped for good; one with 0 replicas keeps its own.
+    """End the publications and tokens of the services that a deployment has dropped; one with 0 replicas keeps them.
 
-    Otherwise a later service of the same name would be public at once.
+    Otherwise a later service of the same name would be open at once.
     """
     labels = _labels(ensemble_in(deployment.version_id))
-    for address in addresses().filter(deployment=deployment):
+    tokens = ServiceToken.objects.filter(deployment=deployment)
+    for address in addresses().filter(Q(deployment=deployment) | Q(pk__in=tokens.values("address"))):
         if label := labels.get(address.service):
             if label != address.allocation:
                 with suppress(IntegrityError), transaction.atomic():  # it may have had that name before
@@ -120,15 +134,19 @@ def publications_follow(deployment: Deployment) -> None:
         written = parse(
             Version.objects.values_list("source", flat=True).get(pk=deployment.version_id)
         ).written
-        if written is None or address.service not in written.allocations:
+        if written is not None and address.service in written.allocations:
+            continue
+        tokens_revoke(tokens.filter(address=address))
+        if address.deployment_id == deployment.pk:
             publish(address, deployment, Access.LOGIN, by=address.owner, link_ends_at=None)
             text = f"port {address.port} of {address.allocation} is no longer public: the service is gone"
             record(deployment, EventKind.PUBLISH, text)
 
 
 def publications_end(deleted: Iterable[Deployment]) -> None:
-    """End the publications of deployments that are marked as deleted. A domain goes with the last one of its name."""
+    """End the publications and tokens of deleted deployments. A domain goes with the last one of its name."""
     rows = list(deleted)
+    tokens_revoke(ServiceToken.objects.filter(deployment__in=rows))
     WebAddress.objects.filter(deployment__in=rows).update(
         access=Access.LOGIN, link_digest="", link_ends_at=None, deployment=None, published_by=None
     )

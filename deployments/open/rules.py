@@ -11,6 +11,9 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 
 PUBLISH: Final = "/dms/node/deployment/publish"
+# A program sends a service token in this header. Its first characters name it in lists.
+TOKEN_HEADER: Final = "X-DMS-Token"  # noqa: S105 - the name of a header
+TOKEN_KEY_LENGTH: Final = 12
 # The first release that lets other sites connect to ports.
 OPEN_SINCE: Final = "0.2.0"
 # The most bytes in one message that carries a part of a connection.
@@ -44,7 +47,7 @@ def public_words(allocation: str, port: int, link_ends_at: datetime | None) -> s
 
 
 def secret_digest(secret: str) -> str:
-    """Return what the database keeps of a ticket, a cookie or a link, so that a copy of it opens nothing."""
+    """Return what the database keeps of a ticket, cookie, link or token, so that a copy of it opens nothing."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 

@@ -46,6 +46,9 @@ _SEE = (
 _USE = (
     "/dms/node/allocation/exec",
     "/dms/node/deployment/open",
+    "/dms/node/deployment/open/token/list",
+    "/dms/node/deployment/open/token/new",
+    "/dms/node/deployment/open/token/revoke",
     "/dms/node/volume/files",
 )
 _MANAGE = (

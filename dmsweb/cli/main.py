@@ -101,6 +101,10 @@ VERBS: dict[str, tuple[str, str]] = {
     "cp": ("dmsweb.cli.files.copy:copy", "Copy files from or to an allocation."),
     "open": ("dmsweb.cli.port.open:open_", "Open a service in the browser."),
     "publish": ("dmsweb.cli.port.publish:publish", "Choose who may open a service in a browser."),
+    "service-token": (
+        "dmsweb.cli.port.token:service_token",
+        "Create, list or revoke tokens with which programs reach a service.",
+    ),
     "share": ("dmsweb.cli.deployment.share:share", "Let a person or a team see, use or manage a deployment."),
     "forward": (
         "dmsweb.cli.port.forward:forward",
@@ -190,7 +194,7 @@ SECTIONS = {
     "Change": "apply history rollback scale promote move",
     "Look": "get ps show logs stats top queue",
     "Control": "stop start restart share cancel shutdown delete prune",
-    "Use what runs": "exec cp open publish forward",
+    "Use what runs": "exec cp open publish service-token forward",
     "Keep": "volume image secret registry template",
     "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow worker logger",
     "Other sites": "invite join peers",

@@ -77,6 +77,8 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/delete": "delete {ID:deployment}",
     "/dms/node/deployment/new": "deploy [{Name:deployment}|an ensemble]",
     "/dms/node/deployment/open": "connect to [{AllocationName} of ]{EnsembleID:deployment}",
+    "/dms/node/deployment/open/token/new": "create a token for [port {Port} of ]{EnsembleID:deployment}",
+    "/dms/node/deployment/open/token/revoke": "revoke a service token of {EnsembleID:deployment}",
     "/dms/node/deployment/price/limit": "choose above which price to be asked",
     "/dms/node/deployment/move": "move {ID:deployment}[ to {To}]",
     "/dms/node/deployment/prune": "delete ended deployments",

@@ -1,6 +1,7 @@
 """The first look at every request: does it go to the site, or to a service? Its Host header says so.
 
-A request for a service never reaches the site's pages, and one for the site never reaches a service.
+A request for a service never reaches the site's pages, and one for the site never reaches a service. A request with a
+service token is for that service, also at the site's own address: many programs cannot look up names below localhost.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ from urllib.parse import parse_qs, urlencode
 
 from channels.db import database_sync_to_async
 from django.conf import settings
+from django.http.request import validate_host
 from django.template.loader import render_to_string
 
+from capabilities.rules.hosts import loopback
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.open.services import CONNECTIONS
@@ -27,7 +30,7 @@ from dmsweb.proxy.domains import DOMAINS
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
 from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
 from dmsweb.proxy.rules import calls
-from dmsweb.proxy.rules.headers import SAFE, Headers, cookie, from_elsewhere, to_service
+from dmsweb.proxy.rules.headers import SAFE, TOKEN, Headers, at_the_site, cookie, from_elsewhere, to_service
 from dmsweb.proxy.rules.hosts import LOCAL, location, service_named, split
 from dmsweb.proxy.websocket import carry
 from workers.connection.copies import UPDATING, Way, service_port
@@ -36,6 +39,7 @@ from workers.connection.copies import UPDATING, Way, service_port
 OWN = "/.dms/"
 ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
+TOKEN_MAX = 200
 # A service that starts soon: its page asks again by itself.
 WAITS = frozenset(("allocation_not_running", "port_closed", UPDATING))
 RETRY_AFTER = (b"retry-after", b"2")
@@ -63,6 +67,12 @@ class Services:
         if scope["type"] in ("http", "websocket"):
             host = next((value for key, value in scope["headers"] if key == b"host"), b"").decode("latin-1")
             name = await _name_at(host)
+            if (
+                name is None
+                and TOKEN in dict(scope["headers"])
+                and validate_host(split(host)[0], settings.ALLOWED_HOSTS)
+            ):
+                name = ""
         if name is None:
             await self._application(scope, receive, send)
             return
@@ -78,7 +88,7 @@ async def _name_at(host: str) -> str | None:
 
 
 class Request:
-    """One request, or one WebSocket, of a browser to a service."""
+    """One request, or one WebSocket, to a service. `name` is empty if only its token says to which."""
 
     def __init__(self, name: str, host: str, scope: Scope, receive: Receive, send: Send) -> None:
         self.name, self.host, self.scope, self.receive, self.send = name, host, scope, receive, send
@@ -89,11 +99,18 @@ class Request:
         self.method: str = "GET" if self.socket else scope["method"]
         # Whether a page of another service of the same deployment causes it.
         self.called = False
+        self.token = dict(self.headers).get(TOKEN, b"").decode("latin-1")[:TOKEN_MAX]
 
     async def answer(self) -> None:
         """Pass the request on to the service, or say why not."""
         try:
-            if settings.HTTPS and not self.secure and not split(self.host)[0].endswith(f".{LOCAL}"):
+            at = split(self.host)[0]
+            if (
+                settings.HTTPS
+                and not self.secure
+                and not at.endswith(f".{LOCAL}")
+                and not loopback(at.strip("[]"))
+            ):
                 await self._redirect(f"https://{self.host}{self._path()}", HTTPStatus.PERMANENT_REDIRECT)
             elif self.scope["path"].startswith(OWN):
                 await self._own()
@@ -114,9 +131,10 @@ class Request:
             return
         kinds = ("visit", "call") if self.called else ("visit",)
         cookies = (cookie(self.headers, cookie_name(self.secure, kind)) for kind in kinds)
-        key = Key(self.name, next(filter(None, cookies), ""))
+        # With a token, no cookie counts. So the request cannot act in a visitor's name, whatever page has sent it.
+        key = Key(self.name, "" if self.token else next(filter(None, cookies), ""), self.token)
         target = await GATE.admit(key)
-        trusted = target.public or self.called
+        trusted = target.public or self.called or self.token
         if not trusted and from_elsewhere(self.headers, self.method, f"{self.scheme}://{self.host}"):
             text = "A page of another address tried to use this service. Open the service itself instead."
             raise Refusal("from_elsewhere", text, status=403)
@@ -137,6 +155,8 @@ class Request:
                 message["headers"] = [*message["headers"], self._cookie("copy", way.copy.name)]
             if "headers" in message and self.called and not target.public:
                 message["headers"] = calls.despite_the_cookie(self.headers, message["headers"])
+            if "headers" in message and not self.name:
+                message["headers"] = at_the_site(message["headers"])
             await self.send(message)
 
         with await CONNECTIONS.aheld(target.holder(client[0])):
@@ -160,7 +180,7 @@ class Request:
     async def _own(self) -> None:
         """Let a browser in that comes from the site with a ticket, or with a link that its owner has passed on."""
         destination = dict(self.headers).get(b"sec-fetch-dest", b"document")
-        if self.socket or self.scope["path"] != ENTER or destination != b"document":
+        if self.socket or not self.name or self.scope["path"] != ENTER or destination != b"document":
             raise Refusal("not_found", "There is no such page.", status=404)
         asked = parse_qs(self.scope["query_string"].decode("latin-1"))
         if made := asked.get("link", [""])[0]:
@@ -187,6 +207,9 @@ class Request:
     async def _not_entered(self) -> None:
         """Send people to the site, which lets them in; tell programs."""
         given = dict(self.headers)
+        if TOKEN in given:
+            await self._refuse(401, "not_entered", "This token has ended, or is not for this service.")
+            return
         person = (
             b"text/html" in given.get(b"accept", b"") and not self.socket and self.scope["method"] in SAFE
         )

@@ -28,6 +28,7 @@ from deployments.open.publishing import open_to_all
 from deployments.open.routes import service_of
 from deployments.open.selectors import access_at, addresses
 from deployments.open.services import Ticket, open_refused
+from deployments.open.token.services import token_of
 from deployments.open.visits import allocation_at, visit_of
 from dmsweb.sockets.access import Entrance
 from dmsweb.sockets.watch import watched
@@ -45,7 +46,7 @@ class Target:
     """The port of a service to which a request goes.
 
     `public`: everybody may open it, so a request of any page may pass. `visitor` is the person who has come, if
-    they are logged in.
+    they are logged in or have created the token.
     """
 
     deployment: str
@@ -70,10 +71,11 @@ class NotEntered(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A service and the cookie of a visit to it."""
+    """A service, and the cookie of a visit to it or a program's token. Without a name, the token names the service."""
 
     name: str
     cookie: str
+    token: str = ""
 
 
 @dataclass(slots=True)
@@ -139,7 +141,7 @@ class Gate:
         """Return why a visit has lost the login or the right. A service that ends closes its connections itself."""
         result = (await self._look(key)).result
         if isinstance(result, NotEntered):
-            return Refusal("not_entered", "Your login or the publication has ended.", status=401)
+            return Refusal("not_entered", "Your login, your token or the publication has ended.", status=401)
         return result if isinstance(result, Refusal) and result.status in (403, 404) else None
 
     async def _listen(self, group: str) -> None:
@@ -173,19 +175,27 @@ def _checked(key: Key) -> Kept:
     people: list[Identity] = []
     allocation = None
     try:
-        address = addresses().filter(name=key.name).first()
+        token = token_of(key.token, timezone.now()) if key.token else None
+        if not key.name and token is None:
+            raise NotEntered
+        address = addresses().filter(name=key.name or (token and token.address.name)).first()
         if address is None:
             raise Refusal("not_found", "There is no service of this name.", status=404)
-        identity, visit = address.owner, None
+        identity, visitor = address.owner, 0
         people += [identity, address.published_by or identity]
         allocation = allocation_at(address)
         # The next version has no allocation while it waits for its place.
         meant = allocation.deployment_id if allocation else address.deployment_id
-        if not open_to_all(address, meant, key.cookie, timezone.now()):
+        if token and token.address_id == address.pk and (not allocation or token.deployment_id == meant):
+            identity, visitor = token.identity, token.identity_id
+            people.append(identity)
+        elif not key.name:
+            raise NotEntered
+        elif not open_to_all(address, meant, key.cookie, timezone.now()):
             visit = visit_of(key.name, key.cookie) if key.cookie else None
             if visit is None:
                 raise NotEntered
-            identity = visit.identity
+            identity, visitor = visit.identity, visit.identity_id
             people.append(identity)
             if not Entrance(visit.identity, visit.user, session=visit.login).holds():
                 raise NotEntered
@@ -203,7 +213,7 @@ def _checked(key: Key) -> Kept:
             address.port,
             public=access_at(address, meant) == Access.EVERYBODY,
             owner=address.owner_id,
-            visitor=visit.identity_id if visit else 0,
+            visitor=visitor,
         )
     except (NotEntered, Refusal) as fault:
         result = fault

@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from deployments.open.rules import TOKEN_HEADER
+
 Headers = list[tuple[bytes, bytes]]
 # They belong to one connection (RFC 9110, 7.6.1). The server that answers the browser writes its own.
 HOP_BY_HOP = frozenset(
@@ -16,9 +18,13 @@ FORWARDED = frozenset(
 )
 # `Clear-Site-Data` deletes the cookies of the whole domain, also the site's. `Alt-Svc` would lead past the site.
 NOT_FROM_SERVICES = frozenset((b"clear-site-data", b"alt-svc", b"date"))
+FOR_THE_HOST = frozenset(
+    (b"set-cookie", b"strict-transport-security", b"expires", b"surrogate-control", b"x-accel-expires")
+)
 # The site's cookies. On one machine, browsers send them to all ports, and so to the services of other sites.
 OWN_COOKIE = re.compile(rb"(?:__Host-)?dms_(?:session|csrf|visit|call|copy)(?:_\d+)?")
 DOMAIN = re.compile(rb";\s*domain\s*=[^;]*", re.IGNORECASE)
+TOKEN = TOKEN_HEADER.lower().encode()
 NO_BODY = frozenset((204, 304))
 SAFE = frozenset(("GET", "HEAD"))
 
@@ -53,7 +59,7 @@ def _named_by_connection(headers: Headers) -> set[bytes]:
 
 def to_service(headers: Headers, *, client: str, scheme: str) -> Headers:
     """Return the headers of a browser's request for the service. The host stays, and so do the service's cookies."""
-    dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie"}
+    dropped = HOP_BY_HOP | FORWARDED | _named_by_connection(headers) | {b"cookie", TOKEN}
     kept = [(name, value) for name, value in headers if name not in dropped]
     if own := b"; ".join(text for name, text in cookies_of(headers) if not OWN_COOKIE.fullmatch(name)):
         kept.append((b"cookie", own))
@@ -84,6 +90,19 @@ def to_browser(status: int, headers: Headers) -> Headers:
             value = DOMAIN.sub(b"", value)
         found.append((name, value.strip()))  # h11 sends no value with spaces around it
     return found
+
+
+def at_the_site(headers: Headers) -> Headers:
+    """Return the headers of a service's answer to a program that has called the site's own address.
+
+    No cache may keep it as a page of the site, no script may run in it, and it sets nothing for the site's host.
+    """
+    kept = [
+        header
+        for header in headers
+        if header[0] not in FOR_THE_HOST and not header[0].endswith(b"cache-control")
+    ]
+    return [*kept, (b"cache-control", b"no-store"), (b"content-security-policy", b"sandbox")]
 
 
 def from_elsewhere(headers: Headers, method: str, origin: str) -> bool:

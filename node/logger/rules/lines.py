@@ -46,7 +46,7 @@ _RULES: Final = (
     # authorization: Bearer .. and (b'set-cookie', b'..')
     (
         re.compile(
-            r"(\b(?:authorization|cookie|x-registry-auth|x-csrftoken)\b[\"']?\s*[:,]\s*b?[\"']?)[^\"'\r\n]+",
+            r"(\b(?:authorization|cookie|x-dms-token|x-registry-auth|x-csrftoken)\b[\"']?\s*[:,]\s*b?[\"']?)[^\"'\r\n]+",
             re.IGNORECASE,
         ),
         rf"\1{HIDDEN}",

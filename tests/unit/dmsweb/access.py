@@ -84,6 +84,7 @@ V: /dms/organisation/join /dms/organisation/open
 V: /dms/node/allocation/stats /dms/node/allocations/list /dms/node/benchmark/status /dms/node/capability/get
 V: /dms/node/container/list /dms/node/deployment/info /dms/node/deployment/list /dms/node/deployment/logs
 V: /dms/node/deployment/manifest /dms/node/deployment/open
+V: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
 V: /dms/node/deployment/status /dms/node/hardware/spec /dms/node/hardware/usage
 V: /dms/node/onboarding/status /dms/node/quota/get /dms/node/resources/allocated /dms/node/resources/free
 D: /dms/node/vm/image/add /dms/node/vm/image/delete
@@ -240,6 +241,7 @@ SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/
 SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
 SEE: api/v1/events/export/ deployments/ deployments/<str:owner>/<str:name>/ deployments/<str:pk>/
 SEE: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
+USE: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
 USE: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/

@@ -60,6 +60,7 @@ NOT_RECORDED = {
         "transfer",
         "update",
         "usagehour",
+        "servicetoken",
         "visit",
         "webaddress",
     },

@@ -8,6 +8,7 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -267,6 +268,21 @@ async def test_visitors_without_a_login_leave_with_the_publication(
     assert await ended_by(ways, end, set(ways)) == set(ways)
     # The rest of a broken answer must not reach the next visitor.
     assert not any(http.POOL._idle.values())
+
+
+async def test_a_revoked_service_token_ends_its_connections(people: Any) -> None:
+    site = await sync_to_async(Site)(people)
+
+    def ask(verb: str, **payload: Any) -> dict[str, Any]:
+        path, asked = f"/dms/node/deployment/open/token/{verb}", {"EnsembleID": site.deployment.pk} | payload
+        return invoke(identity=people.identity("charlie"), path=path, payload=asked, source="rest").wire()
+
+    ports = {"http": HTTP_PORT, "websocket": SOCKET_PORT}
+    made = {kind: await sync_to_async(ask)("new", Port=port) for kind, port in ports.items()}
+    ways = {kind: (kind, "/", {"x-dms-token": one["Token"]}) for kind, one in made.items()}
+    for kind, one in made.items():
+        assert await ended_by(ways, partial(ask, "revoke", Key=one["Key"]), {kind}) == {kind}
+        del ways[kind]
 
 
 def volume_ticket(people: Any, site: Identity) -> str:

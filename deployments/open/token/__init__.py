@@ -1,0 +1,1 @@
+"""Tokens with which programs reach one private service."""

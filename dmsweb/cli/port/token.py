@@ -1,0 +1,73 @@
+"""`service-token`: creates, lists and revokes the tokens with which programs reach a private service."""
+
+from __future__ import annotations
+
+import click
+
+from capabilities.rules.product import DMS
+from deployments.open.rules import TOKEN_KEY_LENGTH
+from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.port.forward import OPEN
+from dmsweb.cli.port.open import port_meant
+
+service_token = verbs(
+    "service-token", help="Create, list or revoke tokens with which programs reach a service."
+)
+
+
+@verb(
+    "new", help=f"Print a new token for one port: {DMS} service-token new llm --for 30d.", group=service_token
+)
+@click.argument("deployment", shell_complete=deployment_names)
+@click.argument("words", metavar="[ALLOCATION] [PORT]", nargs=-1)
+@click.option("--name", default="", help="A note that says who uses the token.")
+@click.option(
+    "--for", "for_s", type=Seconds(60), help="How long it is valid; default: as long as a new API token."
+)
+def new(session: Session, deployment: str, words: tuple[str, ...], name: str, for_s: float | None) -> None:
+    """Print only the token to stdout, so that a script can take it."""
+    named, port = port_meant(session, deployment, words)
+    payload = {"EnsembleID": deployment, "AllocationName": named, "Port": port, "Name": name}
+    answer = session.call(f"{OPEN}/token/new", payload | ({"ForS": for_s} if for_s else {}))
+
+    def people(out: Output) -> None:
+        out.line(answer["Token"])
+        until = moment(answer["ExpiresAt"])
+        out.log(f"It opens port {port} of {answer['Service']} until {until} UTC, and is not shown again:")
+        out.log(f"  curl -H '{answer['Header']}: TOKEN' {session.client.url.rstrip('/')}/")
+
+    session.show(answer, people)
+
+
+@verb("list", help="List the tokens of a deployment.", group=service_token)
+@click.argument("deployment", shell_complete=deployment_names)
+def list_(session: Session, deployment: str) -> None:
+    """Print the tokens that the caller may revoke."""
+    answer = session.call(f"{OPEN}/token/list", {"EnsembleID": deployment})
+    rows = [
+        (
+            one["Key"],
+            one["Name"],
+            one["Service"],
+            str(one["Port"]),
+            one["CreatedBy"],
+            moment(one["ExpiresAt"]),
+        )
+        for one in answer["Tokens"]
+    ]
+    session.show(
+        answer, lambda out: out.table(table(("key", "name", "service", "port", "by", "until"), rows))
+    )
+
+
+@verb("revoke", help="Revoke a token and close its connections.", group=service_token)
+@click.argument("deployment", shell_complete=deployment_names)
+@click.argument("key")
+def revoke(session: Session, deployment: str, key: str) -> None:
+    """Send only the beginning of a whole token, because the audit log keeps the request."""
+    key = key[:TOKEN_KEY_LENGTH]
+    answer = session.call(f"{OPEN}/token/revoke", {"EnsembleID": deployment, "Key": key})
+    session.show(answer, lambda out: out.line(f"{key} is revoked"))
