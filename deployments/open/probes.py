@@ -27,7 +27,7 @@ NEVER_HTTP = frozenset((22, 25, 53, 443, 1433, 1883, 3306, 5432, 5672, 6379, 844
 ASK = b"HEAD / HTTP/1.1\r\nHost: localhost\r\nUser-Agent: dms-probe\r\nConnection: close\r\n\r\n"
 SAYS = b"HTTP/"
 # Reasons for a failed connection that say nothing about the port: a service may still start, a site may come back.
-TRANSIENT = frozenset(("port_closed", "no_answer", "unreachable", "node_away"))
+TRANSIENT = frozenset(("port_closed", "only_loopback", "no_answer", "unreachable", "node_away"))
 KNOWN_S = 7 * DAY_S
 # One process asks a port. If it is killed, another may begin after so long.
 ASKING, ASKING_S = "asking", 30

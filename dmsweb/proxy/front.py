@@ -41,11 +41,12 @@ ENTER = "/.dms/enter"
 SECRET = re.compile(r"[A-Za-z0-9_-]{20,100}")
 TOKEN_MAX = 200
 # A service that starts soon: its page asks again by itself.
-WAITS = frozenset(("allocation_not_running", "port_closed", UPDATING))
+WAITS = frozenset(("allocation_not_running", "port_closed", "only_loopback", UPDATING))
 RETRY_AFTER = (b"retry-after", b"2")
 TITLES = {
     UPDATING: "It is being updated",
     "port_closed": "Nothing listens there yet",
+    "only_loopback": "It listens only to itself",
     "allocation_not_running": "It does not run",
     "not_found": "Not found",
     "not_authorized": "Not allowed",

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -66,6 +68,21 @@ def test_http_answers(rig: Rig, web: str) -> None:
     assert asked_of(rig, web, type="http", endpoint="/health", port=8080, **contains).good is True
     found = asked_of(rig, web, type="http", endpoint="/health", port=8081)
     assert (found.good, "refused" in found.text) == (False, True)
+
+
+@pytest.mark.parametrize("pid_is_ours", [True, False], ids=["from outside", "from inside"])
+def test_a_service_that_listens_only_on_its_loopback_is_told_so(
+    rig: Rig, pid_is_ours: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    name = rig.start("httpd", "-f", "-p", "127.0.0.1:8080", "-h", "/etc")
+    if pid_is_ours:
+        monkeypatch.setattr(rig.docker, "run_inside", None)  # an image may have no `cat`
+    else:  # as with an engine in a virtual machine
+        elsewhere = replace(rig.docker.inspect(name), pid=os.getpid())
+        monkeypatch.setattr(rig.docker, "inspect", lambda _: elsewhere)
+    told = "port 8080 listens only on 127.0.0.1 inside its container; let the program listen on 0.0.0.0"
+    wait_for(lambda: told in asked_of(rig, name, type="http", endpoint="http://web:8080/").text, "it is told")
+    assert "listens only" not in asked_of(rig, name, type="tcp", port=8081).text
 
 
 def test_command_answers(rig: Rig, web: str) -> None:

@@ -192,6 +192,8 @@ class Execution:
     exit_code: int | None = None
     detail: str = ""
     priv_addr: str = ""
+    # The first process of a running container, by the number that its engine knows.
+    pid: int = 0
     # The TCP ports that the image or the ensemble names.
     exposed: tuple[int, ...] = ()
     # The health check that its image brings, as an ensemble would write it.

@@ -21,6 +21,7 @@ from deployments.ensemble.model import HealthcheckSpec
 from workers.executors.base import Cause, Executor, ExecutorError
 from workers.executors.commands import TookTooLong
 from workers.health.connection import NotAnAllocation, Wire, connected
+from workers.health.listeners import loopback_advice
 
 READ_BYTES = 65_536  # of one read; a check uses at most NUMBERS.health_answer_max_bytes of an answer
 HEAD_BYTES = 65_536  # the limit for the head of an answer, in addition to the body
@@ -48,10 +49,10 @@ class Asked:
 def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> Answer:
     """Make one check. Nothing that the allocation does raises an exception."""
     began = time.monotonic()
-    what = asked.spec.type
+    what, port = asked.spec.type, asked.spec.port
 
-    def wire_to(port: int, max_bytes: int) -> Wire:
-        link = connected(executor, asked.execution_id, address, port, timeout_s)
+    def wire_to(to: int, max_bytes: int) -> Wire:
+        link = connected(executor, asked.execution_id, address, to, timeout_s)
         # The time of the service begins here: the engine may need seconds to open the first tunnel.
         through_engine = link.family == socket.AF_UNIX
         return Wire(
@@ -66,7 +67,7 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
             endpoint = http_endpoint(
                 asked.spec.endpoint, asked.spec.port, own_names(asked.name, asked.dns_name)
             )
-            what = f"GET {endpoint.target[: health.EXCERPT]}"
+            what, port = f"GET {endpoint.target[: health.EXCERPT]}", endpoint.port
             return _http(asked.spec, endpoint, wire_to, began)
         what = f"tcp {asked.spec.port}"
         return _tcp(asked.spec, wire_to, began)
@@ -77,7 +78,12 @@ def ask(asked: Asked, executor: Executor, address: str, *, timeout_s: float) -> 
     except (EndpointFault, NotAnAllocation) as fault:
         return Answer(False, f"{what} -> not asked: {fault}")
     except OSError as error:
-        return Answer(False, f"{what} -> {error.strerror or error} after {_since(began)}")
+        text = f"{what} -> {error.strerror or error} after {_since(began)}"
+        if isinstance(error, ConnectionRefusedError) and (
+            advice := loopback_advice(executor, asked.execution_id, port)
+        ):
+            text += f": port {port} {advice}"
+        return Answer(False, text)
     except (http.client.HTTPException, ValueError) as error:
         kind = type(error).__name__
         return Answer(False, f"{what} -> no HTTP answer ({kind}) after {_since(began)}")

@@ -111,6 +111,7 @@ def execution(
         exit_code=code,
         detail=detail,
         priv_addr=address(document),
+        pid=int(found.get("Pid") or 0),
         exposed=exposed(document),
         image_check=json.loads(marks.get(HEALTHCHECK) or "null"),
         notes=tuple(str(marks.get(NOTES) or "").splitlines()),

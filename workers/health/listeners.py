@@ -1,0 +1,67 @@
+"""Explains a refused connection: many servers listen only on the loopback of their container unless told otherwise."""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+import sys
+import time
+from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
+
+from workers.executors.base import Execution, Executor, ExecutorError
+from workers.executors.commands import TookTooLong
+
+# A line of /proc/net/tcp or tcp6 in the state LISTEN. The kernel prints those before all others.
+LISTENING = re.compile(r"^ *\d+: ([0-9A-F]{8}|[0-9A-F]{32}):([0-9A-F]{4}) [0-9A-F:]+ 0A ", re.MULTILINE)
+TABLES = ("tcp", "tcp6")
+TABLE_BYTES = 65_536
+ASKING_S = 2.0
+# Visitors and checks try a starting service many times a second.
+KNOWN_S = 3.0
+
+
+def only_loopback(tables: str, port: int) -> str:
+    """Return the loopback address at which a port listens; empty if it listens elsewhere too, or nowhere."""
+    found = [_address(text) for text, number in LISTENING.findall(tables) if int(number, 16) == port]
+    return str(found[0]) if found and all(address.is_loopback for address in found) else ""
+
+
+def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
+    words = (int(text[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(text), 8))
+    address = ipaddress.ip_address(b"".join(words))
+    return (address.ipv4_mapped or address) if isinstance(address, ipaddress.IPv6Address) else address
+
+
+def loopback_advice(executor: Executor, execution_id: str, port: int) -> str:
+    """Return the words for a port that listens only on its loopback; empty if it does not, or if nobody can tell."""
+    address = only_loopback(_tables(executor, execution_id, int(time.monotonic() / KNOWN_S)), port)
+    return address and f"listens only on {address} inside its container; let the program listen on 0.0.0.0"
+
+
+@lru_cache(maxsize=64)
+def _tables(executor: Executor, execution_id: str, period: int) -> str:
+    """Return the TCP sockets of a container. A new `period` reads them again."""
+    with suppress(ExecutorError, TookTooLong):
+        execution = executor.inspect(execution_id)
+        if not execution.pid:
+            return ""
+        if tables := _from_outside(execution):
+            return tables
+        command = ["cat", *(f"/proc/net/{name}" for name in TABLES)]
+        _, printed = executor.run_inside(execution_id, command, timeout_s=ASKING_S, max_bytes=TABLE_BYTES)
+        return printed.decode("latin-1")
+    return ""
+
+
+def _from_outside(execution: Execution) -> str:
+    """Read the tables in this machine's /proc, which needs no program in the image."""
+    folder, tables = Path(f"/proc/{execution.pid}/net"), ""
+    with suppress(OSError):
+        # The number means another process if the site runs in a container, or the engine in a virtual machine.
+        if f"-- {execution.priv_addr}\n" in (folder / "fib_trie").read_text(encoding="ascii"):
+            for name in TABLES:
+                with (folder / name).open(encoding="ascii") as table:
+                    tables += table.read(TABLE_BYTES) + "\n"
+    return tables
