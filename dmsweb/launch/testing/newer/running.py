@@ -144,10 +144,10 @@ def _podman(folder: Path) -> list[str]:
             [engine.runtimes]
             runc = ["{CONDA_FORGE}/bin/runc"]
         """,
-        # Docker, too, speaks plain HTTP with a registry on the loopback address.
-        "registries.conf": """
+        # Docker, too, speaks plain HTTP with a registry on 127.0.0.1. The wildcard covers all ports.
+        ".config/containers/registries.conf.d/tests.conf": """
             unqualified-search-registries = []
-            registry = [{location = "127.0.0.1", insecure = true}, {location = "localhost", insecure = true}]
+            registry = [{prefix = "*.0.0.1", insecure = true}]
         """,
         ".config/containers/policy.json": '{"default": [{"type": "insecureAcceptAnything"}]}',
     }
@@ -159,7 +159,6 @@ def _podman(folder: Path) -> list[str]:
         "env",
         f"HOME={folder}",
         f"CONTAINERS_CONF={folder}/containers.conf",
-        f"CONTAINERS_REGISTRIES_CONF={folder}/registries.conf",
         f"{CONDA_FORGE}/bin/podman",
         *("--root", f"{folder}/data", "--runroot", "/run/containers", "--storage-driver", "overlay"),
         *("system", "service", "--time", "0", f"unix://{folder}/engine.sock"),
