@@ -9,7 +9,7 @@ import errno
 import os
 import shutil
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -22,7 +22,7 @@ FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 # The first byte of SQLite's error codes: 13 disk full; 10 input or output failed; 14 a file cannot be opened.
 SQLITE_FULL, SQLITE_MAYBE = 13, frozenset({10, 14})
 MIB: Final = 1 << 20
-# The file in the home that names the engine's folder.
+# The file in the home that names the engine's folders, one a line.
 ENGINE_ROOT: Final = "work/engine-root"
 
 
@@ -32,17 +32,22 @@ def home_root() -> Path:
 
 
 def engine_root(home: Path) -> Path | None:
-    """Return the folder in which the container engine of this machine keeps images and containers; None if unknown."""
+    """Return the fullest folder in which this machine's engine keeps images or containers; None if unknown."""
     try:
-        root = Path((home / ENGINE_ROOT).read_text().strip())
-        return root if root.is_absolute() and root.is_dir() else None
+        return fullest((home / ENGINE_ROOT).read_text().splitlines())
     except OSError:
         return None
 
 
-def engine_root_note(home: Path, root: str) -> None:
-    """Store the engine's folder for all processes of the site. `root` is empty if it is not on this machine."""
-    file = home / ENGINE_ROOT
+def fullest(folders: Iterable[str]) -> Path | None:
+    """Return the one of the existing folders whose disk has the least free space."""
+    found = [path for path in map(Path, folders) if path.is_absolute() and os.path.isdir(path)]  # noqa: PTH112
+    return min(found, key=lambda path: free_bytes(path) or 0, default=None)
+
+
+def engine_root_note(home: Path, *folders: str) -> None:
+    """Store the engine's folders for all processes of the site. There are none if it is not on this machine."""
+    file, root = home / ENGINE_ROOT, "\n".join(folders)
     if not file.exists() or file.read_text() != root:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         file.write_text(root)

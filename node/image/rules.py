@@ -85,7 +85,7 @@ def expendable(images: Sequence[Stored], *, now: datetime, kept_s: float, lackin
 
 def asked_for(references: Iterable[str], names: Mapping[str, Collection[str]]) -> set[str]:
     """Return the ids of the images that workloads get when they ask for `references`. `names`: those of each image."""
-    by_name = {name: key for key, all_names in names.items() for name in all_names}
+    by_name = {full_name(name): key for key, all_names in names.items() for name in all_names}
     found = set()
     for reference in set(references):
         digest = reference.removeprefix("sha256:")

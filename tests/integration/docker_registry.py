@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+import gzip
+import hashlib
 import io
 import json
 import secrets
@@ -12,13 +14,15 @@ import subprocess
 import tarfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+import httpx
 from docker import DockerClient
 
 from tests.integration.docker_rig import wait_for
+from tests.support.engine import busybox_tar
 from tests.support.require import require
 from tests.support.services import free_port
 
@@ -90,6 +94,56 @@ def push(
         assert not [line for line in lines if "error" in line]
     finally:
         client.images.remove(reference)
+
+
+def push_platforms(host: str, name: str, architectures: Sequence[str]) -> str:
+    """Put an image for several platforms into the registry, and return its reference.
+
+    Each has busybox, and names its architecture in the variable MADE_FOR and in /data/made-for.
+    """
+
+    def stored(kind: str, content: bytes, place: str = "") -> dict[str, object]:
+        digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+        media = f"application/vnd.oci.image.{kind}"
+        with httpx.Client(base_url=f"http://{host}/v2/{name}", trust_env=False) as http:
+            if kind.startswith(("manifest", "index")):
+                answer = http.put(
+                    f"/manifests/{place or digest}", content=content, headers={"Content-Type": media}
+                )
+            else:
+                answer = http.put(
+                    f"{http.post('/blobs/uploads/').headers['Location']}&digest={digest}", content=content
+                )
+        answer.raise_for_status()
+        return {"mediaType": media, "digest": digest, "size": len(content)}
+
+    def listing(kind: str, place: str = "", **members: object) -> dict[str, object]:
+        document = {"schemaVersion": 2, "mediaType": f"application/vnd.oci.image.{kind}", **members}
+        return stored(kind, json.dumps(document).encode(), place)
+
+    def image(architecture: str) -> dict[str, object]:
+        layer = io.BytesIO(busybox_tar())
+        with tarfile.open(fileobj=layer, mode="a") as tar:
+            entry = tarfile.TarInfo("data/made-for")
+            entry.size = len(architecture)
+            tar.addfile(entry, io.BytesIO(architecture.encode()))
+        platform = {"os": "linux", "architecture": architecture}
+        config = platform | {
+            "config": {
+                "Env": ["PATH=/bin", f"MADE_FOR={architecture}"],
+                "Cmd": ["sh", "-c", "echo $MADE_FOR"],
+            },
+            "rootfs": {
+                "type": "layers",
+                "diff_ids": [f"sha256:{hashlib.sha256(layer.getvalue()).hexdigest()}"],
+            },
+        }
+        layers = [stored("layer.v1.tar+gzip", gzip.compress(layer.getvalue(), 1))]
+        described = stored("config.v1+json", json.dumps(config).encode())
+        return listing("manifest.v1+json", config=described, layers=layers) | {"platform": platform}
+
+    listing("index.v1+json", "1", manifests=[image(one) for one in architectures])
+    return f"{host}/{name}:1"
 
 
 class Relay:

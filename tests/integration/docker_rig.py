@@ -91,7 +91,11 @@ class Rig:
     def clean(self, client: DockerClient) -> None:
         """Remove every container and network with the node's label."""
         marks: dict[str, str | list[str] | bool] = {"label": [f"dms.node={self.node}"]}
-        for container in client.containers.list(all=True, filters=marks):
+        found = client.containers.list(all=True, filters=marks)
+        # Podman keeps a container while another one has its network.
+        for container in sorted(
+            found, key=lambda one: "container:" not in one.attrs["HostConfig"]["NetworkMode"]
+        ):
             container.remove(force=True, v=True)
         deadline = time.monotonic() + WAIT_S
         while left := [found for found in self.docker.deployments(self.node) if not self._removed(found)]:

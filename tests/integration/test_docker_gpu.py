@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import os
 import time
 from pathlib import Path
 from typing import Any
@@ -9,7 +11,11 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
-from tests.integration.docker_rig import Rig
+from dmsweb.launch.doctor.containers import engine_socket
+from dmsweb.launch.testing.newer.running import ENGINE_VARIABLE
+from node.machine.rules import engines
+from tests.integration.docker_rig import Rig, wait_for
+from tests.support.engine import traits, unless_podman
 from tests.support.nvidia import UUIDS, emulated
 from tests.support.require import require
 from workers.executors.docker import nvidia
@@ -58,6 +64,7 @@ def updates(rig: Rig, client: DockerClient, **changes: Any) -> int:
     return len(list(client.events(since=since, until=int(time.time()) + 1, filters=asked, decode=True)))
 
 
+@unless_podman("gets the final limits of every container at once")
 def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
     rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -68,3 +75,24 @@ def test_a_container_with_a_gpu_or_another_runtime_is_never_updated(
     assert updates(rig, docker_client, gpus=({"vendor": "NVIDIA", "uuid": UUIDS[1], "index": 1},)) == 0
     rig.docker._engine.runtimes = ("runsc", "runc")
     assert updates(rig, docker_client) == 0
+
+
+@pytest.mark.skipif(ENGINE_VARIABLE not in os.environ, reason="Docker 20.10 has no CDI: ./dms test --engine")
+def test_a_gpu_comes_by_its_cdi_name_or_else_from_the_node(
+    rig: Rig, docker_client: DockerClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = Path(engine_socket()).with_name("run") / "cdi"  # the engine's /var/run/cdi
+    monkeypatch.setattr(engines, "CDI_FOLDERS", (folder,))
+    # NVIDIA's hook is installed, which only Docker would call.
+    monkeypatch.setattr(nvidia, "has_toolkit", lambda runtimes: traits(docker_client).podman)
+    device = {"name": UUIDS[0], "containerEdits": {"env": ["CAME=by its name"]}}
+    file = folder / "nvidia.json"
+    file.write_text(json.dumps({"cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [device]}))
+    try:
+        wait_for(lambda: traits(docker_client).nvidia_names(), "the engine's look at the file")
+        rig.docker.driver = emulated(tmp_path, real=True)
+        look = ("sh", "-c", "echo $CAME; ls /dev | grep 'nvidia[0-9]'")
+        said = [rig.run(*look, gpus=({"vendor": "NVIDIA", "uuid": uuid},))[1] for uuid in UUIDS]
+    finally:
+        file.unlink()
+    assert said == ["by its name\n", "\nnvidia0\n"]

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 from docker.errors import APIError, NotFound
+from docker.utils import parse_repository_tag
 
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
@@ -42,7 +43,10 @@ def steps_of(rig: Rig, client: DockerClient, request: ExecutionRequest) -> list[
     (container,) = client.containers.list(
         all=True, filters={"label": f"dms.execution={request.execution_id}"}
     )
-    return [step["Id"] for step in client.api.history(container.attrs["Image"])][:-1]
+    steps = [container.attrs["Image"]]
+    while parent := client.api.inspect_image(steps[-1]).get("Parent"):
+        steps.append(f"sha256:{parent.removeprefix('sha256:')}")
+    return steps[:-1]
 
 
 def test_no_step_of_a_build_serves_another_person_or_site(
@@ -169,12 +173,13 @@ def test_a_registry_cannot_give_away_what_was_built_here(
     rig: Rig, build: Build, private: str, docker_client: DockerClient
 ) -> None:
     step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
-    docker_client.api.tag(step, private)
+    docker_client.api.tag(step, *parse_repository_tag(private))
     list(docker_client.api.push(private, stream=True, auth_config=LOGIN))
     docker_client.api.remove_image(private)
     with pytest.raises(ExecutorError, match="built here for another"):
         pull(rig, private)
-    assert not docker_client.images.get(step).tags
+    # The containerd store deletes an image with its last name.
+    assert not [one for one in docker_client.images.list(all=True) if one.id == step and one.tags]
     assert is_hidden(rig, step)
 
 
@@ -214,7 +219,7 @@ def test_an_image_made_by_hand_runs_for_everybody_once_it_has_a_name(
     container.remove()
     try:
         assert "needs a name" in refusal(rig, str(image.id)).detail
-        image.tag(name)
+        image.tag(*parse_repository_tag(name))
         for said in (name, str(image.id)):
             assert rig.run(params={"image": said, "cmd": ["echo", "here"]}, owner_did=STRANGER)[1] == "here\n"
     finally:
@@ -226,7 +231,7 @@ def test_a_name_that_moves_after_its_check_starts_nothing(
     rig: Rig, private: str, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.run("true")  # makes the base image
-    docker_client.images.get(REFERENCE).tag(private)
+    docker_client.images.get(REFERENCE).tag(*parse_repository_tag(private))
 
     def ready_and_moved(*given: Any) -> dict[str, Any]:
         found = checks.ready(*given)

@@ -15,12 +15,13 @@ from typing import Any
 
 import pytest
 
+from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_rig import Rig
 from workers.executors.base import State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
 
-SOCKET = "/var/run/docker.sock"
+SOCKET = engine_socket()
 REFUSED = {
     "NanoCpus": "NanoCPUs can not be set, as your kernel does not support CPU CFS scheduler",
     "Ulimits": "error setting rlimits for ready process: error setting rlimit type 7: operation not permitted",

@@ -13,6 +13,7 @@ import pytest
 
 from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
+from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
 from tests.support.services import free_port
@@ -20,7 +21,7 @@ from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker import DockerExecutor
 from workers.executors.docker.engine import Engine
 
-SOCKET = Path("/var/run/docker.sock")
+SOCKET = Path(engine_socket())
 
 
 def test_streams_are_separate_and_the_tail_is_the_end(rig: Rig) -> None:
@@ -80,7 +81,7 @@ def test_availability_follows_the_engine_and_the_watch_finds_it_again(
     with relay(SOCKET, port=free_port()) as first:
         engine = Engine({"DOCKER_HOST": f"tcp://{first.host}"})
         far = DockerExecutor(rig.node, rig.home, engine=engine)
-        assert far.availability().available and "Docker Engine" in far.availability().version
+        assert far.availability().available and far.availability().version == engine.traits.title
         watcher = threading.Thread(target=far.watch, args=(rig.node, seen.append, stop))
         watcher.start()
         before = rig.start("true")

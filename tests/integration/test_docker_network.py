@@ -15,10 +15,12 @@ from docker import APIClient, DockerClient
 from deployments.rules.ports import PortBinding
 from tests.integration.docker_rig import Rig, wait_for
 from tests.integration.turns import Site, site
+from tests.support.engine import unless_podman
 from tests.support.services import free_port
 from workers.allocation import reconciliation
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import network
+from workers.executors.docker.images import base
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules import container
 from workers.executors.registry import BIND_DEFAULT
@@ -62,6 +64,7 @@ def test_tcp_and_udp_ports_reach_the_container(rig: Rig, machine_image: str) -> 
     wait_for(echoed, "the echo over UDP")
 
 
+@unless_podman("publishes ports only for IPv4")
 def test_a_port_answers_over_ipv4_and_ipv6(rig: Rig) -> None:
     """Only what the machine itself reaches is asked; the container says one word to each caller."""
     rig.docker._bind_address = BIND_DEFAULT
@@ -109,6 +112,7 @@ def test_allocations_of_a_deployment_find_each_other_and_no_others(rig: Rig, oth
     assert any("unreachable\n" in log and "served" not in log for log in said)
 
 
+@unless_podman("keeps no ends apart from its containers")
 def test_an_end_of_a_container_that_is_gone_does_not_keep_the_network(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,6 +139,7 @@ def test_what_comes_into_the_network_while_it_is_removed_is_waited_for(
 def test_a_leftover_network_that_a_stranger_uses_keeps_no_other(
     site: Site, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    base.ensure(docker_client.api, timeout_s=60)
     did = site.node.identity.did
     for name in ("used", "free"):
         labels = {"dms.node": did, "dms.deployment": name}
@@ -184,7 +189,7 @@ def networks_of(rig: Rig, client: DockerClient) -> list[str]:
 def test_a_later_instance_lends_its_network(rig: Rig) -> None:
     vpn, app = (f"{rig.deployment}_node.{name}~2" for name in ("vpn", "app"))
     lender = rig.start("sleep", "600", allocation_id=vpn, dns_name="vpn")
-    shown = rig.start("hostname", "-i", allocation_id=app, params={"network_mode": "service:vpn"})
+    shown = rig.start("cat", "/proc/net/fib_trie", allocation_id=app, params={"network_mode": "service:vpn"})
     assert rig.ended(shown).exit_code == 0
     assert rig.docker.inspect(lender).priv_addr in rig.text(shown)
 

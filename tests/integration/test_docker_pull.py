@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import json
+import re
 import socket
 import tarfile
 import time
@@ -15,11 +16,12 @@ from typing import Any
 
 import pytest
 from docker import DockerClient
+from docker.utils import parse_repository_tag
 
-from tests.integration.docker_registry import Registry, docker_config, push, registry, relay
+from tests.integration.docker_registry import Registry, docker_config, push, push_platforms, registry, relay
 from tests.integration.docker_rig import Rig
 from tests.support.services import free_port
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import Cause, ExecutorError, Mount
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.base import REFERENCE
@@ -163,7 +165,7 @@ def test_what_the_machines_owner_put_there_runs_until_the_registry_is_asked(
 ) -> None:
     reference = f"127.0.0.1:{free_port()}/lab/tool:latest"
     rig.run("true")  # makes the base image
-    docker_client.images.get(REFERENCE).tag(reference)
+    docker_client.images.get(REFERENCE).tag(*parse_repository_tag(reference))
     try:
         params = {"image": reference, "cmd": ["echo", "here"]}
         for policy in ("missing", "never"):
@@ -184,9 +186,9 @@ def test_always_takes_the_newest_of_a_name(rig: Rig, store: Registry, docker_cli
     try:
         rig.start(params=params)
         old = docker_client.images.get(reference).id
-        docker_client.images.get(reference).tag("dms-test/kept:1")
+        docker_client.images.get(reference).tag(*parse_repository_tag("dms-test/kept:1"))
         push(docker_client, reference)
-        docker_client.images.get("dms-test/kept:1").tag(reference)
+        docker_client.images.get("dms-test/kept:1").tag(*parse_repository_tag(reference))
         rig.start(params=params)
         assert docker_client.images.get(reference).id == old
         rig.start(params=params | {"pull_policy": "always"})
@@ -209,6 +211,25 @@ def test_an_image_for_another_machine_is_refused_before_it_starts(
         docker_client.images.remove(reference, force=True)
     assert error.cause is Cause.START_FAILED
     assert f"made for linux/{other}, and this machine is linux/" in error.detail
+
+
+def test_each_container_runs_the_platform_that_it_names(
+    rig: Rig, store: Registry, docker_client: DockerClient, tmp_path: Path
+) -> None:
+    if docker_client.version()["Arch"] != "amd64":
+        pytest.skip("the test needs a processor that runs two platforms")
+    reference = push_platforms(store.host, "both", ["amd64", "386"])
+    try:
+        for number, architecture in enumerate(("amd64", "386", "amd64", "386")):
+            params = {"image": reference, "platform": f"linux/{architecture}", "cmd": []}
+            (volume := tmp_path / f"volume-{number}").mkdir()
+            mounts, scripts = (Mount(volume, "/data", new=True),), (("first", b"cat /data/made-for"),)
+            assert rig.run(params=params, mounts=mounts, scripts=scripts)[1] == f"{architecture * 2}\n"
+    finally:
+        rig.clean(docker_client)
+        removed(docker_client, reference)
+    error = refused(rig, push_platforms(store.host, "other", ["s390x"]))
+    assert error.cause is Cause.IMAGE_MISSING and "not made for this machine" in error.detail
 
 
 def foreign(reference: str, architecture: str) -> bytes:
@@ -258,7 +279,8 @@ def test_registry_dies_in_the_middle(tmp_path: Path, docker_client: DockerClient
                 progress=progress,
                 cancelled=lambda: False,
             )
-    assert "stopped answering" in refusal.value.detail
+    # Only Docker's classic store tries again.
+    assert re.search("stopped answering|cannot be reached", refusal.value.detail)
     assert (refusal.value.cause, refusal.value.transient) == (Cause.REGISTRY_UNREACHABLE, True)
     assert notes
 

@@ -14,8 +14,9 @@ from node.image.services import image_delete_ask, image_pull_ask
 from node.machine.services.ledger import free_now, ledger
 from node.models import Image, Node, NodeEvent, Onboarding
 from node.volume.services import volume_measured, volume_mounted
-from tests.integration.docker_registry import Registry, push, registry
+from tests.integration.docker_registry import Registry, push, registry, relay
 from tests.integration.docker_rig import Rig
+from tests.support.engine import traits
 from tests.unit.deployments import world
 from workers.image import cleaning
 
@@ -62,6 +63,11 @@ def pulled(node: Node, store: Registry, docker_client: DockerClient) -> Callable
     return pull
 
 
+def on_disk(client: DockerClient) -> object:
+    """Return what equals the bytes that an image of `SIZE` takes. Some engines count its descriptions, too."""
+    return pytest.approx(SIZE * traits(client).copies_of_layers, rel=0.05)
+
+
 def there(client: DockerClient, row: Image) -> bool:
     try:
         client.images.get(row.image_id)
@@ -74,8 +80,9 @@ def test_what_the_site_has_pulled_counts_and_goes_when_nothing_uses_it(
     node: Node, pulled: Callable[[str], Image], docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     row = pulled("unused")
-    assert row.brought and row.counted_bytes == row.size_bytes == SIZE
-    assert ledger(node).images.disk_bytes == SIZE
+    assert row.brought and row.counted_bytes == on_disk(docker_client)
+    assert row.size_bytes == on_disk(docker_client)
+    assert ledger(node).images.disk_bytes == row.counted_bytes
     view = free_now(node, {})
     assert view is not None and view[0].free.disk_bytes == view[0].onboarded.disk_bytes
     cleaning.turn(node)
@@ -95,15 +102,15 @@ def test_room_comes_from_the_least_recently_used_image_that_nothing_uses(
     container = docker_client.containers.create(used.image_id)
     try:
         # Half an image too little: one must go.
-        Onboarding.objects.filter(node=node).update(disk_bytes=SIZE * 5 // 2)
+        Onboarding.objects.filter(node=node).update(disk_bytes=used.counted_bytes * 5 // 2)
         cleaning.turn(node)
         assert [there(docker_client, row) for row in (used, old, new)] == [True, False, True]
-        assert cleaning.turn(node, lacking=1 << 60) == SIZE
+        assert cleaning.turn(node, lacking=1 << 60) == new.counted_bytes
         assert [there(docker_client, row) for row in (used, new)] == [True, False]
         row = Image.objects.get(node=node, label=used.label)
         assert (row.busy, row.containers) == (True, [container.name])
         view = free_now(node, {})
-        assert view is not None and view[0].free.disk_bytes == SIZE * 5 // 2 - SIZE
+        assert view is not None and view[0].free.disk_bytes == used.counted_bytes * 3 // 2
     finally:
         container.remove()
     cleaning.turn(node, lacking=1 << 60)
@@ -145,8 +152,10 @@ def test_an_image_that_does_not_fit_is_refused_with_what_holds_the_disk(
     Onboarding.objects.filter(node=node).update(disk_bytes=3 << 20)
     volume = volume_mounted(node, owner=world.make_owner(), folder="f", name="full", now=timezone.now())
     volume_measured(volume.pk, 2 << 20, timezone.now())
-    asked = image_pull_ask(node, world.make_owner("bob"), reference)
-    served(node, asked)
+    # An engine tells the size of a layer only while it is still downloading it.
+    with relay(store.port, 2 << 20) as slow:
+        asked = image_pull_ask(node, world.make_owner("bob"), f"{slow.host}/large:1")
+        served(node, asked)
     assert Image.objects.get(pk=asked.pk).state == "failed"
     told = Image.objects.get(pk=asked.pk).progress
     assert "does not fit" in told and "volumes hold 2" in told and "image list" in told
@@ -174,4 +183,4 @@ def test_an_image_that_a_start_has_pulled_counts_at_once(
     cleaning.turn(node)  # or the node would take the making of the image for a pull by hand
     stock = cleaning.stock_of(node)
     cleaning.with_room(node, lambda: stock.pull(rig.request(params={"image": reference})))
-    assert Image.objects.get(node=node, label=reference).counted_bytes == SIZE
+    assert Image.objects.get(node=node, label=reference).counted_bytes == on_disk(docker_client)

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import io
+import os
 import tarfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+import pytest
+
+from dmsweb.launch.testing.newer.running import ENGINE_VARIABLE, PODMAN
+from node.machine.rules.engines import Traits
 from tests.support.require import require
 
 if TYPE_CHECKING:
@@ -62,6 +67,16 @@ APPLETS = [
     "nproc",
     "free",
 ]
+
+
+def traits(docker_client: DockerClient) -> Traits:
+    """Return what the engine of the tests can do."""
+    return Traits.of(docker_client.version(), docker_client.info())
+
+
+def unless_podman(why: str) -> pytest.MarkDecorator:
+    """Leave a test out of `./dms test --engine podman`, because it shows something that only Docker has."""
+    return pytest.mark.skipif(os.environ.get(ENGINE_VARIABLE) == PODMAN, reason=f"Podman {why}")
 
 
 def client() -> DockerClient:

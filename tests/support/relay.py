@@ -10,7 +10,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-ENGINE = "/var/run/docker.sock"
+from dmsweb.launch.doctor.containers import engine_socket
+
+ENGINE = engine_socket()
 CHUNK = 65_536
 
 

@@ -71,6 +71,8 @@ class Availability:
     platforms: list[str] | None = None
     # The resources that the executor cannot limit, although each allocation has a limit of it.
     unlimited: list[str] = field(default_factory=list)
+    # The keys of `node.machine.rules.engines.INABILITIES` that hold for its container engine.
+    cannot: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,6 +33,7 @@ from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
+from node.machine.rules.engines import LINKS
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.rules.succession import ANYBODY, Claimant
 
@@ -97,6 +98,7 @@ class RequestedNode:
     `unmounted`: types of volumes that no node mounts, each with its path.
     `own`: somebody of this site asks, to whom its nodes may offer other ports than to other sites.
     `platforms`: platforms of images, and `kvm` and `uefi` for guests that need them, each with its path.
+    `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
     `later_features`: those of `LATER_FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
 
@@ -118,13 +120,15 @@ class RequestedNode:
     own: bool = False
     later_features: frozenset[str] = frozenset()
     platforms: tuple[tuple[str, str], ...] = ()
+    abilities: tuple[tuple[str, str], ...] = ()
     volume_reason: Reason | None = None
 
     def document(self) -> dict[str, Any]:
-        """Return the original's BidRequestV1, with further members: `Parts`, `Peer`, `Allowances` and `Platforms`."""
+        """Return the original's BidRequestV1, with further members, such as `Parts`, `Peer` and `Allowances`."""
         further = {
             "Allowances": self._allowance_names(),
             "Platforms": sorted({name for name, _ in self.platforms}),
+            "Abilities": sorted({name for name, _ in self.abilities}),
         }
         return {
             "NodeID": self.name,
@@ -173,6 +177,9 @@ class RequestedNode:
             later_features=allowances & LATER_FEATURES.keys(),
             platforms=tuple(
                 (str(item)[:40], f"nodes.{name}") for item in (body.get("Platforms") or ())[:ALLOWANCES_MAX]
+            ),
+            abilities=tuple(
+                (str(item)[:40], f"nodes.{name}") for item in (body.get("Abilities") or ())[:ALLOWANCES_MAX]
             ),
             unmounted=tuple((item, f"nodes.{name}") for item in sorted(allowances & UNMOUNTED.keys())),
         )
@@ -386,6 +393,11 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
             for key, item in allocations.items()
             for need in (KVM, UEFI)
             if item.executor == "vm" and item.execution.params.get(need)
+        ),
+        abilities=tuple(
+            (LINKS, f"allocations.{key}.execution.{LINKS}")
+            for key, item in allocations.items()
+            if item.execution.params.get(LINKS)
         ),
         later_features=frozenset(_later_features(spec, allocations.values())),
     )

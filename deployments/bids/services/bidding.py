@@ -26,6 +26,7 @@ from deployments.rules.runtime import lasts_s
 from node.allowance.services import allowed_to, way_to
 from node.capability.rules.location import continent_of
 from node.capability.services import place_of, source_of
+from node.machine.rules.engines import INABILITIES
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node
@@ -160,6 +161,10 @@ def _refusals(
                     hint=state.get("hint", "") or f"{DMS} doctor says what each lack costs",
                 )
             )
+    for ability, path in asked.abilities:
+        if ability in node.executors.get("docker", {}).get("cannot", ()):
+            lack = INABILITIES[ability]
+            reasons.append(Reason("engine", lack.what, path, needed=ability, hint=lack.hint))
     return (*reasons, *_platforms(node, asked))
 
 

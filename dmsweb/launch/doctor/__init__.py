@@ -26,6 +26,7 @@ def examine(home: Home, *, port: int | None = None) -> list[Check]:
         containers.engine,
         containers.limits,
         containers.networks,
+        containers.abilities,
         sandbox.user_namespaces,
         sandbox.sandbox,
         machines.emulator,

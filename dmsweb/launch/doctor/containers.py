@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from capabilities.rules.full_disk import fullest
 from dmsweb.launch.doctor.check import Check
+from node.machine.rules.engines import Traits
 
 COST = "no containers; commands run in the process sandbox only"
 DEFAULT_SOCKET = "/var/run/docker.sock"
@@ -59,14 +61,29 @@ def engine() -> Check:
 
 
 def engine_folder() -> Path | None:
-    """Return the folder in which the engine keeps images and containers; None if that is not on this machine."""
+    """Return the fullest folder in which the engine keeps images or containers; None if that is not on this machine."""
     try:
         facts = ask(engine_socket(), "/info")
     except OSError:
         return None
-    root = Path(str(facts.get("DockerRootDir") or "."))
     here = facts.get("KernelVersion") == platform.release()
-    return root if here and root.is_absolute() and root.is_dir() else None
+    return fullest(Traits.of({}, facts).folders()) if here else None
+
+
+def abilities() -> Check | None:
+    """Say what the engine cannot do; None if there is nothing, or no engine on this machine."""
+    if urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix":
+        return None
+    try:
+        lacks = Traits.of(ask(engine_socket(), "/version"), {}).cannot.values()
+    except OSError:
+        return None
+    if not lacks:
+        return None
+    cost = "the node declines work that needs `links`, and `apply --pull` is refused"
+    return Check(
+        "engine", False, "; ".join(one.what for one in lacks), cost, "; ".join(one.hint for one in lacks)
+    )
 
 
 def _named(address: str) -> Check:
@@ -155,9 +172,7 @@ def _link_is_missing(name: str | None) -> bool:
 
 
 def _version(path: str) -> str:
-    facts = ask(path, "/version")
-    kind = "Podman" if "podman" in json.dumps(facts).lower() else "Docker Engine"
-    return f"{kind} {facts.get('Version', '?')} at {path}"
+    return f"{Traits.of(ask(path, '/version'), {}).title} at {path}"
 
 
 def _refused(path: str) -> str:

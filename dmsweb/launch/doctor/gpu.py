@@ -8,6 +8,7 @@ from pathlib import Path
 
 from dmsweb.launch.doctor.check import Check, tried
 from dmsweb.launch.doctor.containers import ask, engine_socket
+from node.machine.rules.engines import Traits
 from node.machine.rules.gpus import NVIDIA_HOOK
 
 COST = "GPUs of this machine cannot be offered"
@@ -35,13 +36,11 @@ def _nvidia() -> Check:
             )
     try:
         facts = ask(engine_socket(), "/info")
+        traits = Traits.of(ask(engine_socket(), "/version"), facts)
     except OSError:
         return Check("gpu", True, "NVIDIA GPU, but no Docker Engine that could use it")
-    # Every engine lists folders for CDI devices (`CDISpecDirs`). Only `DiscoveredDevices` shows that NVIDIA's are
-    # there.
-    devices = [str(device.get("ID", "")) for device in facts.get("DiscoveredDevices") or ()]
-    if "nvidia" in (facts.get("Runtimes") or {}):
+    if not traits.podman and "nvidia" in (facts.get("Runtimes") or {}):
         return Check("gpu", True, "NVIDIA GPU, and the engine has NVIDIA's runtime")
-    if any(device.startswith("nvidia.com/gpu") for device in devices) or shutil.which(NVIDIA_HOOK):
+    if traits.nvidia_names() or (not traits.podman and shutil.which(NVIDIA_HOOK)):
         return Check("gpu", True, "NVIDIA GPU, and the engine finds NVIDIA's container toolkit")
     return Check("gpu", True, "NVIDIA GPU, which the node gives to containers without NVIDIA's toolkit")

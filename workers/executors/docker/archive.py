@@ -12,6 +12,7 @@ from docker.errors import NotFound
 
 from deployments.formats.results import ABSENT
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
 
 CHUNK_BYTES = 2 << 20
@@ -48,5 +49,5 @@ def _archive(engine: Engine, container: str, place: str, called: str) -> Generat
             raise ExecutorError(Cause.GONE, f"{ABSENT}{called}") from None
         with response:
             facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
-            yield str(facts.get("linkTarget") or "").encode()
+            yield facts_of(place, facts)["linkTarget"].encode()
             yield from response.iter_content(CHUNK_BYTES)

@@ -23,7 +23,9 @@ from docker.utils import kwargs_from_env
 from docker.utils.config import find_config_file
 
 from capabilities.rules.numbers import NUMBERS
+from node.machine.rules.engines import Traits
 from workers.executors.base import Availability, Cause, ExecutorError
+from workers.executors.docker.dialects.podman import PodmanClient
 from workers.executors.docker.rules.limits import lacking
 
 FULL_HINT = "the disk of the container engine is full: `docker system df` shows what uses it"
@@ -96,7 +98,7 @@ class Engine:
         self._lock = threading.Lock()
         self._client: APIClient | None = None
         self._pid = 0
-        self._version = ""
+        self.traits = Traits()  # this and the following are known after `client` has been called
         self.address = ""
         self.is_apart = False  # its networks are in a namespace or on a machine of its own
         self.platform = ("", "")  # system and architecture, as images name them
@@ -118,7 +120,7 @@ class Engine:
     @property
     def is_podman(self) -> bool:
         """Say whether the engine is Podman. Only valid after `client` has been called."""
-        return self._version.startswith("Podman")
+        return self.traits.podman
 
     @property
     def is_local(self) -> bool:
@@ -134,7 +136,7 @@ class Engine:
             client = self.client()
             timeout_s = NUMBERS.docker_probe_timeout_s
             client.get(self._url(client, "/_ping"), timeout=timeout_s).raise_for_status()
-            answer = Availability(True, "the engine answers", version=self._version)
+            answer = Availability(True, "the engine answers", version=self.traits.title)
         except Unreachable as error:
             answer = error.availability
         except requests.RequestException as error:
@@ -144,14 +146,20 @@ class Engine:
         self._seen = (time.monotonic(), answer)
         return answer
 
-    def data_root(self) -> str:
-        """Return the folder in which the engine keeps its data; an empty text if that is on another machine.
+    def data_folders(self) -> tuple[str, ...]:
+        """Return the folders in which the engine keeps its data; none if they are on another machine.
 
         An engine in a virtual machine has a folder of the same name, but another kernel.
         """
         facts = self.fetch("/info", timeout_s=NUMBERS.docker_probe_timeout_s)
         here = self.is_local and facts.get("KernelVersion") == platform.release()
-        return str(facts.get("DockerRootDir") or "") if here else ""
+        return Traits.of({}, facts).folders() if here else ()
+
+    def demand(self, ability: str) -> None:
+        """Raise ExecutorError if the engine cannot do this, which is a key of `INABILITIES`."""
+        self.client()
+        if lack := self.traits.cannot.get(ability):
+            raise ExecutorError(Cause.START_FAILED, f"{lack.what}; {lack.hint}")
 
     def reset(self) -> None:
         """Drop the client, so that the next call looks for the engine again."""
@@ -252,12 +260,12 @@ class Engine:
         told = next((p for p in problems if not p.detail.startswith("no engine socket")), problems[0])
         raise Unreachable(told)
 
-    def _open(self, address: str) -> APIClient:
+    def _client_for(self, address: str, kind: type[APIClient], version: str) -> APIClient:
         options = kwargs_from_env(dict(self._environ)) if self._environ.get("DOCKER_HOST") else {}
         try:
-            client = APIClient(
+            client = kind(
                 base_url=address,
-                version="auto",
+                version=version,
                 timeout=math.ceil(NUMBERS.docker_probe_timeout_s),  # short, to notice an engine that hangs
                 tls=options.get("tls") or False,
                 max_pool_size=NUMBERS.docker_connections_max,
@@ -269,13 +277,19 @@ class Engine:
             client.trust_env = False
             path, most = address.removeprefix("unix://"), NUMBERS.docker_connections_max
             client.mount("http+docker://", SharedConnections(path, client.timeout, max_pool_size=most))
+        return client
+
+    def _open(self, address: str) -> APIClient:
+        client = self._client_for(address, APIClient, "auto")
         version = client.version()
-        parts = [str(part.get("Name", "")) for part in version.get("Components") or ()]
-        name = "Podman" if any("podman" in part.lower() for part in parts) else "Docker Engine"
-        self._version = f"{name} {version.get('Version', '')}"
+        self.traits = Traits.of(version, {})
+        if self.traits.podman:
+            client.close()
+            client = self._client_for(address, PodmanClient, client.api_version)
         self.platform = (str(version.get("Os") or ""), str(version.get("Arch") or ""))
         with suppress(requests.RequestException, DockerException):  # a refused start shows the same later
             facts = client.info()
+            self.traits = Traits.of(version, facts)
             self.lacks = lacking(facts)
             rootless = "name=rootless" in (facts.get("SecurityOptions") or ())
             self.is_apart = rootless or facts.get("KernelVersion") != platform.release()

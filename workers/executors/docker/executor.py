@@ -24,6 +24,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.secret.rules.masking import Covers
+from node.machine.rules.engines import LINKS
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -125,10 +126,11 @@ class DockerExecutor(Defaults):
             return found
         if found != self._noted:
             with suppress(APIError, ExecutorError, OSError):
-                engine_root_note(self._home, self._engine.data_root())
+                engine_root_note(self._home, *self._engine.data_folders())
                 self._noted = found
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
-        return replace(found, platforms=platforms(self._engine), unlimited=unlimited)
+        cannot = list(self._engine.traits.cannot)
+        return replace(found, platforms=platforms(self._engine), unlimited=unlimited, cannot=cannot)
 
     def prepare(self, request: ExecutionRequest) -> None:
         """Pull or build the image, and let the engine check the options, the user and the command."""
@@ -165,6 +167,8 @@ class DockerExecutor(Defaults):
         if request.node_did != self._node_did:
             raise ExecutorError(Cause.CONFINEMENT, "the execution belongs to another node")
         spec.refuse_unconfined(request)
+        if request.params.get(LINKS):
+            self._engine.demand(LINKS)
 
     def _before_start(
         self, request: ExecutionRequest, image: Mapping[str, Any], log: BuildLog, container: str
@@ -215,8 +219,10 @@ class DockerExecutor(Defaults):
                 return state.execution(document, ran_out_of_memory=True)
         if remembered is None and (known := causes.with_engine(self._engine, found, state.kind(document))):
             return state.execution(document, remembered=known)
-        if found.cause is Cause.EXIT_CODE and found.exit_code in state.NOT_STARTED_CODES:
-            return state.execution(document, remembered=self._not_started(execution_id))
+        codes = (state.CATATONIT_CODE,) if self._engine.traits.podman else state.NOT_STARTED_CODES
+        if found.cause is Cause.EXIT_CODE and found.exit_code in codes:
+            tail = b"".join(self.logs(execution_id, stream="stderr", tail=1))
+            return state.not_started(found, document, tail.decode(errors="replace"))
         return found
 
     def executions(self, node_did: str) -> list[Execution]:
@@ -494,16 +500,3 @@ class DockerExecutor(Defaults):
                 return None
         marks = (document.get("Config") or {}).get("Labels") or {}
         return self._resumptions.present(document) if marks.get(f"{LABEL}.node") == self._node_did else None
-
-    def _not_started(self, execution_id: str) -> tuple[Cause, str] | None:
-        """Return `start_failed` with the message of the init process when it could not run the command.
-
-        The container's first process is an init, so the engine sees the failure of a bad command as a normal exit.
-        """
-        config = (self._document(execution_id) or {}).get("Config") or {}
-        stream = "stdout" if config.get("Tty") else "stderr"
-        tail = b"".join(self.logs(execution_id, stream=stream, tail=1))
-        if not tail.startswith(b"[FATAL tini"):
-            return None
-        text = tail.decode(errors="replace").partition("]")[2].strip()
-        return Cause.START_FAILED, f"the command cannot be run: {text}"

@@ -7,8 +7,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from node.machine.rules.engines import NVIDIA_KIND
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker import nvidia
+from workers.executors.docker.engine import Engine
 
 KFD = "/dev/kfd"
 DRI = Path("/dev/dri")
@@ -32,6 +34,41 @@ def owner_groups(paths: Iterable[str]) -> list[str]:
         if stat.S_ISCHR(status.st_mode):
             groups.add(status.st_gid)
     return [str(group) for group in sorted(groups)]
+
+
+def gpu_options_on(
+    engine: Engine, gpus: Sequence[Mapping[str, Any]], driver: nvidia.Driver
+) -> dict[str, Any]:
+    """Return the members of HostConfig that give these GPUs in the way that this engine understands."""
+    if names := _cdi_names(engine, gpus):
+        return {"DeviceRequests": [{"Driver": "cdi", "DeviceIDs": names}]}
+    toolkit = engine_gives(engine, gpus)
+    return gpu_options(gpus, driver=driver if engine.is_local or not toolkit else None, toolkit=toolkit)
+
+
+def engine_gives(engine: Engine, gpus: Sequence[Mapping[str, Any]]) -> bool:
+    """Say whether the engine brings NVIDIA's driver into a container with these GPUs. Otherwise the node does."""
+    return _takes_request(engine) or bool(_cdi_names(engine, gpus))
+
+
+def _takes_request(engine: Engine) -> bool:
+    # Podman accepts NVIDIA's request and ignores it.
+    return not engine.traits.podman and nvidia.has_toolkit(engine.runtimes)
+
+
+def _cdi_names(engine: Engine, gpus: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return the CDI names of the GPUs, if the engine needs them and knows each. Only a UUID is certain to fit."""
+    if (
+        not gpus
+        or _takes_request(engine)
+        or any("NVIDIA" not in str(gpu.get("vendor")).upper() for gpu in gpus)
+    ):
+        return []
+    names = [str(gpu.get("uuid")) for gpu in gpus]
+    # Podman on another machine does not list its names, but refuses one that it does not know.
+    unseen = engine.traits.podman and not engine.is_local
+    known = unseen or engine.traits.nvidia_names().issuperset(names)
+    return [f"{NVIDIA_KIND}={name}" for name in names] if known else []
 
 
 def gpu_options(

@@ -21,7 +21,8 @@ from node.machine.rules.instances import public_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutionRequest, ExecutorError, Inside
 from workers.executors.docker import nvidia
 from workers.executors.docker.engine import Engine, words
-from workers.executors.docker.gpu import gpu_options
+from workers.executors.docker.gpu import engine_gives, gpu_options_on
+from workers.executors.docker.images.platforms import chosen, inspected
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without
@@ -246,8 +247,8 @@ class Launch:
 
     def _created(self, document: dict[str, Any]) -> str:
         """Create the container and return its id."""
-        client = self._engine.client()
-        made = str(client.create_container_from_config(document, name=self._name)["Id"])  # type: ignore[no-untyped-call]
+        client, platform = self._engine.client(), chosen(self._engine, self._request.params)
+        made = str(client.create_container_from_config(document, self._name, platform)["Id"])  # type: ignore[no-untyped-call]
         if self._is_astray():
             self._discard(made)
             return self._created(self._document())
@@ -261,19 +262,14 @@ class Launch:
     def _document(self) -> dict[str, Any]:
         request = self._request
         network = self._network()
-        toolkit = nvidia.has_toolkit(self._engine.runtimes)
+        toolkit = engine_gives(self._engine, request.gpus)
         surroundings = provision.Surroundings(
             network=network,
             bind_address=self._bind_address,
             pids_max=NUMBERS.container_pids_max,
             log_max_bytes=NUMBERS.log_max_bytes,
-            host_config=gpu_options(
-                request.gpus,
-                driver=self._driver if self._engine.is_local or not toolkit else None,
-                toolkit=toolkit,
-            ),
-            # Podman has no driver `local`, and its driver for `json-file` keeps bytes as well.
-            log_driver="json-file" if self._engine.is_podman else "local",
+            host_config=gpu_options_on(self._engine, request.gpus, self._driver),
+            log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
             seat=self._seated,
         )
@@ -305,7 +301,7 @@ class Launch:
     def _image(self) -> dict[str, Any]:
         """Return the configuration of the image."""
         image = self._request.image_id or str(self._request.params.get("image") or "")
-        found = self._engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
+        found = inspected(self._engine, image, chosen(self._engine, self._request.params))
         return found.get("Config") or {}
 
     def _searched(self) -> str:

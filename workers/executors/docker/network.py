@@ -29,6 +29,7 @@ from workers.executors.docker.names.subnets import POOL_VARIABLE, Subnets, halve
 TRIES = 5
 # How Docker and Podman say that another network has taken the subnet meanwhile.
 SUBNET_TAKEN = ("overlaps", "already used")
+IN_USE = ("active endpoints", "network is being used")
 SPARE = "spare-"
 # The most empty networks that a busy node keeps. Each has rules in the machine's firewall.
 UNUSED_MAX = 8
@@ -256,7 +257,7 @@ class Networks:
         except NotFound:
             return ""
         except APIError as error:
-            if "active endpoints" not in words(error):
+            if not any(mark in words(error) for mark in IN_USE):
                 raise
             return words(error)
         return ""

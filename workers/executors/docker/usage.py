@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import time
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -50,7 +51,7 @@ def fullest_folder(document: Mapping[str, Any]) -> str:
     The layer of a container and the volumes that its image declares belong to root. The answer is a folder of at most
     two names, such as /var/log.
     """
-    layer = Path(str(((document.get("GraphDriver") or {}).get("Data") or {}).get("UpperDir") or "?"))
+    layer = Path(_upper_folder(document) or "?")
     sizes = {
         str(mount["Destination"]): used_bytes(Path(str(mount["Source"])))
         for mount in document.get("Mounts") or ()
@@ -63,6 +64,18 @@ def fullest_folder(document: Mapping[str, Any]) -> str:
     # A folder has at least the size of its subfolder: the longest path that holds most of it says more.
     close = [name for name, size in sizes.items() if most and size * 10 >= most * 9]
     return max(close, key=lambda name: (name.count("/"), sizes[name]), default="")
+
+
+def _upper_folder(document: Mapping[str, Any]) -> str:
+    """Return where a container's own layer is. With the containerd store, only the mounts of a running one tell."""
+    if named := ((document.get("GraphDriver") or {}).get("Data") or {}).get("UpperDir"):
+        return str(named)
+    try:
+        mounts = Path(f"/proc/{(document.get('State') or {}).get('Pid')}/mounts").read_text(errors="replace")
+    except OSError:
+        return ""
+    found = re.search(r"^overlay / overlay \S*upperdir=([^,\s]+)", mounts, re.MULTILINE)
+    return found[1] if found else ""
 
 
 def _folders(place: Path) -> list[Path]:

@@ -14,6 +14,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse_document
 from deployments.entry.api.allocations import AllocationSerializer
 from deployments.models import Allocation, Bid
+from node.machine.rules.engines import Traits
 from node.models import Node
 from tests.unit.deployments import world
 
@@ -48,6 +49,19 @@ def test_the_platform_of_an_image(platform: str, known: list[str] | None, declin
     if declines:
         assert reasons[0]["path"] == "allocations.web.execution.platform"
         assert reasons[0]["available"] == "linux/386, linux/amd64"
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("podman", [True, False])
+def test_a_node_declines_what_its_engine_cannot_do(podman: bool) -> None:
+    node = world.make_node()
+    node.executors = {"docker": {"available": True, "cannot": list(Traits(podman=podman).cannot)}}
+    execution = {"type": "docker", "image": "app", "links": ["db:mysql"]}
+    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+    own, owner = Requested.of(parse_document(tree).required()), world.make_owner()
+    for asked in (own, Requested.parse(own.document("id", 1))):
+        (reasons,) = offers(node, asked, None, owner=owner).values()
+        assert [(one["check"], "aliases" in one["hint"]) for one in reasons] == [("engine", True)] * podman
 
 
 @pytest.mark.django_db

@@ -13,13 +13,14 @@ from docker.utils import parse_repository_tag
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.surroundings import PLATFORM, architecture_of
 from deployments.image.rules import ALWAYS, BUILT, ID, NEVER
+from node.machine.rules.engines import TAGS
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks, records
 from workers.executors.docker.images.access import EVERYBODY, Denial, Private, denial, is_built
 from workers.executors.docker.images.exchange import asked
 from workers.executors.docker.images.logins import NOBODY, Login, operators, own
-from workers.executors.docker.images.platforms import EMULATORS, misfit, platform_of
+from workers.executors.docker.images.platforms import EMULATORS, chosen, inspected, misfit, platform_of
 from workers.executors.docker.images.pull import pull
 from workers.executors.docker.images.rules import failure
 
@@ -35,7 +36,8 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[s
       their own.
     """
     image, policy = str(request.params.get("image") or ""), str(request.params.get("pull_policy") or "")
-    found, platform = look(engine, image), str(request.params.get(PLATFORM) or "")
+    found = look(engine, image, chosen(engine, request.params))
+    platform = str(request.params.get(PLATFORM) or "")
     denied = denial(engine, found, request, private) if found else None
     if (
         found
@@ -68,7 +70,7 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[s
 
 
 def _is_for(found: Mapping[str, Any], platform: str) -> bool:
-    """Say whether an image is for the platform; the engine keeps only one of each name."""
+    """Say whether an image is for the platform. Without the containerd store, a name has only one."""
     wanted = architecture_of(platform)
     return not wanted or platform_of(None, found.get("Architecture"))[1] == wanted
 
@@ -91,7 +93,7 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict
     image, login = str(request.params["image"]), _login(request)
     request.progress("image 0 %")
     # Docker pulls a digest that it already knows without asking the registry.
-    if "@" in image and not engine.is_podman:
+    if "@" in image and TAGS not in engine.traits.cannot:
         _demand_manifest(engine, image, login, request.cancelled, NUMBERS.docker_timeout_s)
     before, began = records.listed(engine), time.time()
     with marks.pulling(engine, image, before):
@@ -107,7 +109,7 @@ def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict
         )
         ended = time.time()
         request.progress("image 100 %")
-        found = look(engine, image)
+        found = look(engine, image, chosen(engine, request.params))
         if found is None:
             detail = "the image vanished after it was obtained"
             raise ExecutorError(Cause.IMAGE_MISSING, detail, transient=True)
@@ -145,18 +147,18 @@ def _login(request: ExecutionRequest) -> Login:
     return own(request.params) or (NOBODY if request.for_other_site else operators(repository))
 
 
-def look(engine: Engine, image: str) -> dict[str, Any] | None:
+def look(engine: Engine, image: str, platform: str | None = None) -> dict[str, Any] | None:
     """Return the engine's document of an image, or None when the engine does not have it."""
     with engine.errors(f"looking for {image}"):
         try:
-            found: dict[str, Any] = engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
+            return inspected(engine, image, platform)
         except NotFound:
             return None
-    return found
 
 
 def digest_now(engine: Engine, params: Mapping[str, Any]) -> str:
     """Return the digest that its registry has for the image of an execution of this site. Nothing is pulled."""
+    engine.demand(TAGS)
     image = str(params["image"])
     login = own(params) or operators(parse_repository_tag(image)[0])
     return _demand_manifest(engine, image, login, lambda: False, NUMBERS.docker_public_s)

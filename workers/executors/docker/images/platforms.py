@@ -1,12 +1,17 @@
-"""Says whether an image runs on the engine's machine: on its processor, or in an emulator."""
+"""Says whether an image runs on the engine's machine: on its processor, or in an emulator. Chooses its platform."""
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from deployments.ensemble.members.surroundings import ARCHITECTURES
+from docker.errors import NotFound
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.ensemble.members.surroundings import ARCHITECTURES, PLATFORM, architecture_of
+from deployments.image.rules import OWN
 from workers.executors.docker.engine import Engine
 
 # The further architectures that a processor runs.
@@ -41,6 +46,41 @@ def platforms(engine: Engine) -> list[str] | None:
         return None
     ours = (system, own)
     return sorted(name for name in {own, *MACHINES} if not misfit({"Os": system, "Architecture": name}, ours))
+
+
+def chosen(engine: Engine, params: Mapping[str, Any]) -> str | None:
+    """Return the platform that the engine must be told beside the name of the execution's image, if any.
+
+    With the containerd store a name stands for all platforms, and the engine would take that of its machine.
+    """
+    engine.client()
+    platform = str(params.get(PLATFORM) or "")
+    architecture = architecture_of(platform)
+    if not architecture or not engine.traits.containerd_store or str(params.get("image")).startswith(OWN):
+        return None
+    return "/".join(["linux", architecture, *platform.removeprefix("linux/").split("/")[1:]])
+
+
+def of_container(container: Mapping[str, Any]) -> str | None:
+    """Return the platform of an inspected container, where the id of its image does not say it."""
+    said = (container.get("ImageManifestDescriptor") or {}).get("platform") or {}
+    return "/".join(said[key] for key in ("os", "architecture", "variant") if said.get(key)) or None
+
+
+def inspected(engine: Engine, image: str, platform: str | None) -> dict[str, Any]:
+    """Return the engine's document of an image for a platform from `chosen`. It raises the SDK's exceptions."""
+    found: dict[str, Any] = engine.client().inspect_image(image)  # type: ignore[no-untyped-call]
+    if platform is None:
+        return found
+    asked = json.dumps(dict(zip(("os", "architecture", "variant"), platform.split("/"), strict=False)))
+    try:
+        one = engine.fetch(
+            f"/images/{found['Id']}/json", params={"platform": asked}, timeout_s=NUMBERS.docker_timeout_s
+        )
+    except NotFound:
+        return found  # it shows the platform that is there
+    # Containers, lists and the node's records know the image by the id of the whole.
+    return found | {key: one.get(key) for key in ("Os", "Architecture", "Variant", "Config", "RootFS")}
 
 
 def emulated(architecture: str, emulators: Path = EMULATORS) -> bool:

@@ -99,7 +99,7 @@ def pull(
             percent = seen.feed(event)
             if seen.least_bytes > known:
                 known = seen.least_bytes
-                no_room = no_room or too_large(known)
+                no_room = no_room or too_large(known * engine.traits.copies_of_layers)
             lost_at = (lost_at or time.monotonic()) if seen.retrying else None
             if percent is not None:
                 tell(percent)

@@ -49,9 +49,12 @@ class Brought:
 
 
 def names_of(document: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the names of an image, without the engine's text for an image that has none."""
+    """Return the names of an image, without the engine's text for an image that has none.
+
+    The containerd store also lists the digest by which an image was pulled, which is no name.
+    """
     given: Iterable[str] = document.get("RepoTags") or ()
-    return tuple(name for name in given if name != "<none>:<none>")
+    return tuple(name for name in given if name != "<none>:<none>" and "@" not in name)
 
 
 def repositories_of(document: Mapping[str, Any]) -> set[str]:

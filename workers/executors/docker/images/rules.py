@@ -20,7 +20,8 @@ DONE = {
     "Verifying Checksum": DOWNLOAD_FRACTION,
 }
 
-OTHER_MACHINES, FULL = "no matching manifest", "no space left on device"
+OTHER_MACHINES = ("no matching manifest", "no image found in ")  # Docker's words, and Podman's
+FULL = "no space left on device"
 # The kinds of a failure: codes of the registry protocol, errors of the network, and what engines make of them. Only
 # whole words count, and only outside the names in the message.
 _MISSING = re.compile(
@@ -102,7 +103,7 @@ def failure(image: str, text: str, login_fault: str = "", status: int = 0) -> Ex
     `login_fault` says why the operator's login could not be read and was therefore not sent.
     """
     parts = [part.strip().casefold() for part in _without_names(image, text).split(": ")]
-    if any(OTHER_MACHINES in part for part in parts):
+    if any(words in part for part in parts for words in OTHER_MACHINES):
         return ExecutorError(Cause.IMAGE_MISSING, f"image {image} is not made for this machine: {text}")
     if FULL in parts[-1]:
         detail = f"image {image} could not be pulled: {text}; {FULL_HINT}"

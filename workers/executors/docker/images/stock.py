@@ -116,12 +116,15 @@ class Stock:
         if users:
             records.used(folder)
         brought = records.read(folder)
+        known = self._layers.get(key, ())
+        if self._engine.traits.containerd_store and sum(layer.size for layer in known) != size:
+            known = ()  # it has got another platform
         return Seen(
             image_id=key,
             names=names,
             digests=tuple(item.get("RepoDigests") or ()),
             size_bytes=size,
-            layers=(self._layers.get(key) or self._layers_of(key, size)) if shared else (),
+            layers=(known or self._layers_of(key, size)) if shared else (),
             created_at=datetime.fromtimestamp(int(item.get("Created") or 0), UTC),
             containers=tuple(
                 next(iter(one.get("Names") or ()), str(one["Id"])[:12]).lstrip("/") for one in others
@@ -139,9 +142,12 @@ class Stock:
             client = self._engine.client()
             found = client.inspect_image(image_id)  # type: ignore[no-untyped-call]
             history = client.history(image_id)  # type: ignore[no-untyped-call]
-            return layers((found.get("RootFS") or {}).get("Layers") or (), history)
+            told = layers((found.get("RootFS") or {}).get("Layers") or (), history)
         except (DockerException, requests.RequestException, ValueError):
-            return (Layer(image_id, size),)
+            told = ()
+        if told and self._engine.traits.containerd_store:
+            return spread(told, size)
+        return told or (Layer(image_id, size),)
 
     def _forget_gone(self) -> None:
         """Delete the records and marks of images that the engine does not have any more."""
@@ -170,7 +176,8 @@ class Stock:
             subject, moment = str(event["Actor"]["ID"]), event["timeNano"] / 1e9
             for item in listed:
                 folder = self._private.folder(str(item["Id"]))
-                record = records.read(folder) if subject in (item["Id"], *names_of(item)) else None
+                names = (item["Id"], item["Id"].removeprefix("sha256:"), *names_of(item))
+                record = records.read(folder) if subject in names else None
                 if record and not record.pulled_at(moment):
                     records.forget(folder)
 
@@ -190,6 +197,17 @@ def layers(digests: Sequence[str], history: Sequence[Mapping[str, Any]]) -> tupl
             key = hash((tuple(digests[: len(found) + 1]), tuple(steps)))
             found.append(Layer(f"{key:x}", size))
     return tuple(found)
+
+
+def spread(unpacked: Sequence[Layer], size: int) -> tuple[Layer, ...]:
+    """Return the layers with their shares of an image's whole size.
+
+    The containerd store also keeps each layer packed, and further platforms. It tells only the sum of all that.
+    """
+    total = sum(layer.size for layer in unpacked)
+    sizes = [layer.size * size // total for layer in unpacked]
+    sizes[-1] += size - sum(sizes)
+    return tuple(Layer(layer.key, share) for layer, share in zip(unpacked, sizes, strict=True))
 
 
 def _ours(record: Brought | None, names: Sequence[str]) -> bool:

@@ -17,6 +17,7 @@ from workers.executors.docker.images.base import REPOSITORY
 from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog
 from workers.executors.docker.images.checks import look, ready
+from workers.executors.docker.images.platforms import chosen
 from workers.executors.docker.network import Networks
 
 
@@ -66,7 +67,8 @@ class Images:
 
     def _kept(self, request: ExecutionRequest) -> Mapping[str, Any] | None:
         """Return the image that the request has to run: from the engine, or else by its digest from the registry."""
-        if request.image.image_id and (found := look(self._engine, request.image.image_id)):
+        platform = chosen(self._engine, request.params)
+        if request.image.image_id and (found := look(self._engine, request.image.image_id, platform)):
             records.used(self._private.folder(request.image.image_id))
             return found
         for source in request.image.sources:

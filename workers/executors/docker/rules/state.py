@@ -6,6 +6,7 @@ import json
 import re
 import signal
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -13,6 +14,11 @@ from workers.executors.base import HEALTHCHECK, LABEL, NOTES, Cause, Execution, 
 
 KILLED_CODE = 128 + signal.SIGKILL
 NOT_STARTED_CODES = (126, 127)
+# The init program of Podman ends with this code whatever kept it from running the command.
+CATATONIT_CODE = 1
+INIT_FAILED = re.compile(
+    r"\[FATAL tini[^]]*\](?P<tini>.*)|ERROR \(catatonit:\d+\): failed to exec pid1: (?P<why>.*)"
+)
 # A workload that runs out of memory first stops answering. Its health check may end it before the kernel does.
 MEMORY_BEFORE_UNHEALTHY = timedelta(seconds=5)
 STATES = {
@@ -140,6 +146,23 @@ def why(code: int, *, oom: bool, error: str, memory_bytes: int) -> tuple[Cause, 
     if oom:
         detail += "; one of its processes was killed for memory before"
     return Cause.EXIT_CODE, detail
+
+
+def not_started(found: Execution, document: Mapping[str, Any], last_error: str) -> Execution:
+    """Return the execution as `start_failed` if its last line says that the init process could not run the command.
+
+    The container's first process is an init, so the engine sees the failure of a bad command as a normal exit.
+    """
+    said = INIT_FAILED.match(last_error)
+    if said is None:
+        return found
+    text, code = said["tini"], found.exit_code
+    if why := said["why"]:
+        config = document.get("Config") or {}
+        program = next(iter([*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]), "")
+        text, code = f"exec {program} failed: {why}", 127 if why.startswith("No such file") else 126
+    detail = f"the command cannot be run: {text.strip()}"
+    return replace(found, cause=Cause.START_FAILED, detail=detail, exit_code=code)
 
 
 def memory_matters_since(found: Execution, *, ended_by_us: bool) -> datetime | None:

@@ -22,8 +22,10 @@ from deployments.ensemble.members.container import FILES, UNNAMED
 from deployments.ensemble.model import NO_NETWORK
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker import nvidia
+from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.gpu import gpu_options
+from workers.executors.docker.gpu import gpu_options_on
+from workers.executors.docker.images.platforms import chosen
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import refused, without
 from workers.executors.docker.rules.rights import texts
@@ -51,7 +53,7 @@ def _try(engine: Engine, request: ExecutionRequest, driver: nvidia.Driver) -> No
     try:
         with (
             engine.errors("creating the container", kept=(ImageNotFound,)),
-            passing(engine, _document(engine, request, driver)) as container,
+            passing(engine, _document(engine, request, driver), chosen(engine, request.params)) as container,
             suppress(APIError),  # what the engine cannot tell about a file is left to the start
         ):
             trial = Trial(engine, request, container)
@@ -68,16 +70,13 @@ def _try(engine: Engine, request: ExecutionRequest, driver: nvidia.Driver) -> No
 
 def _document(engine: Engine, request: ExecutionRequest, driver: nvidia.Driver) -> dict[str, Any]:
     engine.client()  # the facts about the engine come with the connection
-    toolkit = nvidia.has_toolkit(engine.runtimes)
     surroundings = provision.Surroundings(
         network=NO_NETWORK,
         bind_address="",
         pids_max=NUMBERS.container_pids_max,
         log_max_bytes=NUMBERS.log_max_bytes,
-        host_config=gpu_options(
-            request.gpus, driver=driver if engine.is_local or not toolkit else None, toolkit=toolkit
-        ),
-        log_driver="json-file" if engine.is_podman else "local",
+        host_config=gpu_options_on(engine, request.gpus, driver),
+        log_driver=engine.traits.log_driver,
     )
     # The scripts may install the command, but they need a shell.
     entrypoint = provision.wrapped(()) if request.scripts else None
@@ -176,9 +175,6 @@ class Trial:
                 params={"path": path},
                 read_timeout_s=NUMBERS.docker_timeout_s,
             ) as answer:
-                return {
-                    "linkTarget": "",
-                    **decode_json_header(answer.headers["X-Docker-Container-Path-Stat"]),
-                }
+                return facts_of(path, decode_json_header(answer.headers["X-Docker-Container-Path-Stat"]))
         except NotFound:
             return None

@@ -17,6 +17,7 @@ from workers.executors.base import ExecutionRequest
 from workers.executors.docker.engine import Engine, words
 
 STARTING_NANO_CPUS = 1_000_000_000
+PERIOD_US = 100_000
 CHANGEABLE = ("NanoCpus", "CpuShares", "Memory", "MemorySwap", "MemoryReservation")
 RUNC = ("runc", "io.containerd.runc.v2")
 # How the engine and its runtime say that there is nothing left to limit.
@@ -30,14 +31,19 @@ def may_follow(engine: Engine, request: ExecutionRequest) -> bool:
     would lose its GPU that way. The name of a device may stand for such hooks, too.
     """
     plain = not request.gpus and not request.params.get("devices")
-    return plain and not engine.is_podman and next(iter(engine.runtimes), "") in RUNC
+    return plain and not engine.traits.podman and next(iter(engine.runtimes), "") in RUNC
 
 
 def renew(engine: Engine, container: Mapping[str, Any], wanted: Mapping[str, Any]) -> None:
     """Give an inspected container that does not run the limits in the HostConfig `wanted`."""
     limits = {key: wanted[key] for key in CHANGEABLE if key in wanted}
-    if not engine.is_podman and any(container["HostConfig"].get(key) != limits[key] for key in limits):
-        update(engine, str(container["Id"]), limits)
+    if not engine.traits.updates_limits or all(
+        container["HostConfig"].get(key) == limits[key] for key in limits
+    ):
+        return
+    if engine.traits.podman and "NanoCpus" in limits:  # which it ignores in an update
+        limits |= {"CpuPeriod": PERIOD_US, "CpuQuota": limits.pop("NanoCpus") * PERIOD_US // 1_000_000_000}
+    update(engine, str(container["Id"]), limits)
 
 
 def update(engine: Engine, container: str, limits: Mapping[str, int]) -> None:

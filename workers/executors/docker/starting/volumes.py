@@ -25,6 +25,7 @@ from workers.executors.base import (
     Unnamed,
 )
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.images.platforms import of_container
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
 from workers.volume.folders import is_reserved
 
@@ -120,17 +121,16 @@ def _unstarted(
 ) -> AbstractContextManager[str]:
     """Give a container of the same image that never starts."""
     host = {"Mounts": mounts, "NetworkMode": "none"}
-    return passing(
-        engine, {"Image": like["Image"], "Cmd": ["-"], "Labels": like["Config"]["Labels"], "HostConfig": host}
-    )
+    document = {"Image": like["Image"], "Cmd": ["-"], "Labels": like["Config"]["Labels"], "HostConfig": host}
+    return passing(engine, document, of_container(like))
 
 
 @contextmanager
-def passing(engine: Engine, document: Mapping[str, Any]) -> Iterator[str]:
+def passing(engine: Engine, document: Mapping[str, Any], platform: str | None = None) -> Iterator[str]:
     """Give a container that is no execution and never starts. If the worker is killed, it goes with the deployment."""
     client, marks = engine.client(), document["Labels"]
     labels = {key: marks[key] for key in (f"{LABEL}.node", f"{LABEL}.deployment")} | {EXECUTOR: PASSING}
-    made = str(client.create_container_from_config({**document, "Labels": labels})["Id"])  # type: ignore[no-untyped-call]
+    made = str(client.create_container_from_config({**document, "Labels": labels}, None, platform)["Id"])  # type: ignore[no-untyped-call]
     try:
         yield made
     finally:

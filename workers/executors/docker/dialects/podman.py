@@ -1,0 +1,102 @@
+"""The SDK's client for Podman, whose socket differs from Docker's in statuses, archives and a few options."""
+
+from __future__ import annotations
+
+import copy
+import posixpath
+import tarfile
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from http import HTTPStatus
+from itertools import groupby
+from pathlib import PurePosixPath
+from typing import Any, Final
+
+from docker import APIClient
+from docker.errors import APIError
+
+from deployments.formats.archives import BUFFER_BYTES, gathered, opened
+
+# Podman answers these with the status 500.
+STATUSES: Final = {"is already in use": HTTPStatus.CONFLICT, "network not found": HTTPStatus.NOT_FOUND}
+
+
+class PodmanClient(APIClient):
+    """Behaves like the client of a Docker Engine in all that the executor relies on."""
+
+    def create_container_from_config(
+        self, config: Mapping[str, Any], name: str | None = None, platform: str | None = None
+    ) -> Any:
+        """Create a container. As in Docker, a capability that is both dropped and added counts as added."""
+        host = config.get("HostConfig") or {}
+        dropped = [one for one in host.get("CapDrop") or () if one not in (host.get("CapAdd") or ())]
+        document = {**config, "HostConfig": {**host, "CapDrop": dropped}}
+        try:
+            return super().create_container_from_config(document, name, platform)  # type: ignore[no-untyped-call]
+        except APIError as error:
+            for words, status in STATUSES.items():
+                if error.response is not None and words in str(error.explanation):
+                    error.response.status_code = status
+            raise
+
+    def get_archive(self, container: Any, path: str, *args: Any, **options: Any) -> Any:
+        """Return the archive of a path and its facts."""
+        content, facts = super().get_archive(container, path, *args, **options)
+        return content, facts_of(path, facts)
+
+    def put_archive(self, container: Any, path: str, data: Any) -> bool:
+        """Unpack an archive, also into the mounts below `path`.
+
+        In a container that does not run, Podman looks only for the mount that holds `path` itself. It writes everything
+        else into the container's own layer, where a mount hides it. So each mount gets its entries by itself.
+        """
+        mounts = [
+            PurePosixPath(one["Destination"]) for one in self.inspect_container(container)["Mounts"] or ()
+        ]
+        below = [mount for mount in mounts if PurePosixPath(path) in mount.parents]
+        if not below:
+            return super().put_archive(container, path, data)
+        for folder, chunks in parted([data] if isinstance(data, bytes) else data, PurePosixPath(path), below):
+            super().put_archive(container, str(folder), gathered(chunks))
+        return True
+
+
+def facts_of(path: str, facts: Mapping[str, Any]) -> dict[str, Any]:
+    """Return an engine's facts about a file as Docker tells them. Podman calls every file a link to itself."""
+    target = str(facts.get("linkTarget") or "")
+    return {**facts, "linkTarget": "" if posixpath.normpath(target) == posixpath.normpath(path) else target}
+
+
+def parted(
+    archive: Iterable[bytes], top: PurePosixPath, mounts: Sequence[PurePosixPath]
+) -> Iterator[tuple[PurePosixPath, Iterator[bytes]]]:
+    """Cut an archive that belongs at `top` into archives that belong at `top` or at one of the mounts, in its order."""
+
+    def place(name: str) -> PurePosixPath:
+        return top / name.lstrip("/")
+
+    def folder_of(entry: tarfile.TarInfo) -> PurePosixPath:
+        path = place(entry.name)
+        holding = [mount for mount in mounts if mount in path.parents or (mount == path and entry.isdir())]
+        return max(holding, key=lambda mount: len(mount.parts), default=top)
+
+    def packed(
+        tar: tarfile.TarFile, folder: PurePosixPath, entries: Iterable[tarfile.TarInfo]
+    ) -> Iterator[bytes]:
+        for entry in entries:
+            moved = copy.copy(entry)
+            moved.name = posixpath.relpath(place(entry.name), folder)
+            if entry.islnk():
+                moved.linkname = posixpath.relpath(place(entry.linkname), folder)
+            moved.pax_headers = {
+                key: value for key, value in entry.pax_headers.items() if key not in ("path", "linkpath")
+            }
+            yield moved.tobuf(tarfile.PAX_FORMAT)
+            if entry.isreg() and (file := tar.extractfile(entry)):
+                while data := file.read(BUFFER_BYTES):
+                    yield data
+                yield bytes(-entry.size % tarfile.BLOCKSIZE)
+        yield bytes(2 * tarfile.BLOCKSIZE)
+
+    with tarfile.open(fileobj=opened(archive), mode="r|") as tar:
+        for folder, entries in groupby(tar, folder_of):
+            yield folder, packed(tar, folder, entries)
