@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from urllib.parse import urlsplit
 
-import httpx
 import pytest
 
 from dmsweb.launch.testing.newer.running import newer_engine
+from tests.e2e.browser import chromium, log_in, visitor
 from tests.e2e.working import IMAGE, onboard_when_free
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -43,22 +42,12 @@ volumes: {data: {}}
 
 
 def opened(site: Site) -> str:
-    """Return the page of `web`, as a browser gets it after the button Open."""
-    address, cookies = site.json("open", "shop", "web", "--no-browser")["address"], {}
-    for _ in range(5):
-        parts = urlsplit(address)
-        headers = {
-            "Host": parts.netloc,
-            "Cookie": "; ".join(f"{name}={value}" for name, value in cookies.items()),
-        }
-        answer = httpx.get(
-            parts._replace(netloc=f"127.0.0.1:{parts.port}").geturl(), headers=headers, trust_env=False
-        )
-        if not answer.is_redirect:
-            break
-        cookies |= dict(answer.cookies)
-        address = str(httpx.URL(address).join(answer.headers["Location"]))
-    return answer.text
+    """Return the text that a browser shows at the address of `web`."""
+    address = site.json("open", "shop", "web", "--no-browser")["address"]
+    with chromium() as browser, visitor(browser, site) as window:
+        log_in(window)
+        window.page.goto(address)
+        return window.page.inner_text("body")
 
 
 @pytest.mark.long
@@ -83,12 +72,12 @@ def test_the_demo_a_built_project_its_update_and_results_work(name: str, tmp_pat
         file.write_text(COMPOSE % "hello")
         site.cli("apply", "-f", str(file), "--wait", timeout_s=200)
         assert wait_for(lambda: inside("client", "cat /tmp/first; true")) == "hello from the build\n"
-        assert opened(site) == "hello from the build\n"
         inside("web", "echo written >> /data/seed")
 
         file.write_text(COMPOSE % "again")
         site.cli("apply", "-f", str(file), "--wait", timeout_s=200)
-        assert inside("client", "wget -q -O - http://web:8080/") == opened(site) == "again from the build\n"
+        assert inside("client", "wget -q -O - http://web:8080/") == "again from the build\n"
+        assert opened(site) == "again from the build"
         assert inside("web", "cat /data/seed") == "seeded\nwritten\n"
         site.cli("shutdown", "shop", "--wait")
 

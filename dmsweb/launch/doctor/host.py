@@ -89,7 +89,7 @@ def disk(home: Home) -> Check:
     least = places[free.index(min(free))]
     help_ = "free some space, or set DMS_HOME to a larger disk"
     if least == root:
-        help_ = f"free some space on the disk of {root}, or let the engine keep its data elsewhere (data-root, or root of containerd)"
+        help_ = f"free some space on the disk of {root}, or move the engine's data (data-root, or containerd's root)"
     return Check(
         "disk",
         ok,
