@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import dockerfile_of
 from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
 from deployments.files.services import ignored_by_build, store_with
-from deployments.formats.entries import FOLDER, Entry, shown, side_by_side
+from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, with_links
 
 # Two clones of one commit differ in there.
 GIT: Final = b".git"
@@ -76,4 +76,8 @@ def _differing(owner: Identity, before: str, after: str, dockerfile: str | None)
 def _entries(owner: Identity, digest: str, dockerfile: str | None) -> Iterator[Entry]:
     store = store_with(owner, digest)
     entries = (entry for entry in store.entries(digest) if GIT not in entry.steps)
-    return entries if dockerfile is None else ignored_by_build(store, digest, dockerfile).kept(entries)
+    return (
+        entries
+        if dockerfile is None
+        else ignored_by_build(store, digest, dockerfile).kept(with_links(entries))
+    )

@@ -1,7 +1,8 @@
 """The secrets that a workload names, and their values in its place.
 
-An execution names secrets in `secret_environment` (`KEY=..${secret:NAME}..`), in `files` and in `registry_login`. This
-is the form in which an ensemble is stored and travels. Only the node that starts the container fills in the values.
+An execution names secrets in `secret_environment` (`KEY=..${secret:NAME}..`), in `files`, in `registry_login` and
+in its `build`. This is the form in which an ensemble is stored and travels. Only the node that starts the container
+fills in the values.
 """
 
 from __future__ import annotations
@@ -12,7 +13,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.members.container import FILES
+from deployments.ensemble.members.build import SECRETS, secrets_in
+from deployments.ensemble.members.container import BUILD, FILES
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.text.placeholders import SECRET, unescape
 
@@ -26,7 +28,8 @@ NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,99}")
 
 def named_in(params: Mapping[str, Any]) -> set[str]:
     """Return the names of all secrets that an execution needs."""
-    return texts_in(params) | {str(file[MEMBER]) for file in _files(params)}
+    named = (*_files(params), *secrets_in(params))
+    return texts_in(params) | {str(one[MEMBER]) for one in named if one.get(MEMBER)}
 
 
 def secrets_of(spec: AllocationSpec) -> set[str]:
@@ -56,6 +59,8 @@ def filled(params: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, 
         done["environment"] = [*kept, *(f"{name}={value}" for name, value in given.items())]
     if any(True for _ in _files(params)):
         done[FILES] = [_file(file, values) if file.get(MEMBER) else file for file in params[FILES]]
+    if of_build := secrets_in(params):
+        done[BUILD] = {**params[BUILD], SECRETS: [_of_build(one, values) for one in of_build]}
     login = params.get(LOGIN)
     if isinstance(login, Mapping) and (name := login.get(MEMBER)):
         username, password = login.get("username"), text_of(str(name), values[str(name)])
@@ -65,6 +70,20 @@ def filled(params: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, 
         others = {key: value for key, value in login.items() if key != MEMBER}
         done[LOGIN] = others | {"username": username, "password": password}
     return done
+
+
+def build_values(params: Mapping[str, Any]) -> dict[str, bytes]:
+    """Return the secrets of a build by their ids, from an execution that is `filled`."""
+    return {
+        one["id"]: base64.b64decode(one["base64"]) if one.get(MEMBER) else one["content"].encode()
+        for one in secrets_in(params)
+    }
+
+
+def _of_build(secret: Mapping[str, str], values: Mapping[str, bytes]) -> Mapping[str, str]:
+    """Return a secret of a build with its value. Its name stays, because the name of the image depends on it."""
+    name = secret.get(MEMBER)
+    return {**secret, "base64": base64.b64encode(values[name]).decode()} if name else secret
 
 
 def text_of(name: str, value: bytes) -> str:

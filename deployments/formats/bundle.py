@@ -35,6 +35,8 @@ LINE_MAX: Final = 1 << 29
 
 # The folder of an owner's travelling files, among that owner's volumes.
 FILES_VOLUME: Final = ".files"
+# The same for the caches of the owner's builds.
+CACHES_VOLUME: Final = ".build-caches"
 
 Reads = Callable[[str], bytes]
 

@@ -8,6 +8,9 @@
 Small files share a chunk: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
 is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
 seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that.
+
+No link leads out of the folder. Only an image may need such a link, so a folder of a build lists them apart, as
+`"links": {"site": "/etc/available/site"}`. Nothing but a build reads this member, and earlier releases ignore it.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ import heapq
 import json
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import groupby, repeat
 from json.encoder import encode_basestring_ascii as quoted
 from typing import Final
@@ -51,6 +54,7 @@ class Entry:
     `within`: the shared chunk that holds a small file, and where it begins. It says nothing about the file itself.
     `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
     Entries that differ only in these two are equal.
+    `links`: the names and targets of the links in a folder that lead out; see `with_links`.
     """
 
     path: bytes
@@ -61,6 +65,7 @@ class Entry:
     to: bytes = b""
     within: tuple[str, int] | None = field(default=None, compare=False)
     modified: str = field(default="", compare=False)
+    links: tuple[tuple[bytes, bytes], ...] = ()
 
     @property
     def steps(self) -> tuple[bytes, ...]:
@@ -79,6 +84,9 @@ class Entry:
                 found += f',"in":["{self.within[0]}",{self.within[1]}]'
         if self.modified:
             found += f',"modified":"{self.modified}"'
+        if self.links:
+            pairs = ",".join(f"{quoted(text_of(name))}:{quoted(text_of(to))}" for name, to in self.links)
+            found += f',"links":{{{pairs}}}'
         return f"{found}}}\n".encode()
 
     @classmethod
@@ -96,6 +104,9 @@ class Entry:
                 to=_bytes_of(document["to"]) if kind == LINK else b"",
                 within=tuple(document["in"]) if "in" in document else None,
                 modified=document.get("modified", ""),
+                links=tuple(
+                    (_bytes_of(name), _bytes_of(to)) for name, to in document.get("links", {}).items()
+                ),
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as fault:
             raise Unfit(f"no entry of a folder: {type(fault).__name__}: {fault}"[:200]) from None
@@ -111,6 +122,8 @@ class Entry:
             raise Unfit(f"{shown(self.path)} is no file, folder or link")
         if self.modified != "" and not (isinstance(self.modified, str) and TIME.fullmatch(self.modified)):
             raise Unfit(f"{shown(self.path)} has no valid time")
+        if not all(self.type == FOLDER and _is_name(name) and is_target(to) for name, to in self.links):
+            raise Unfit(f"{shown(self.path)} has a link without a valid name or target")
         if self.type == LINK:
             if why := leaves(self.to, len(steps) - 1):
                 raise Unfit(f"the link {shown(self.path)} {why}")
@@ -141,11 +154,27 @@ def leaves(to: bytes, depth: int) -> str:
     """
     steps = [step for step in to.split(b"/") if step not in (b"", b".")]
     up = next((index for index, step in enumerate(steps) if step != b".."), len(steps))
-    if not to or b"\0" in to or len(to) > PATH_MAX or any(len(step) > NAME_MAX for step in steps):
+    if not is_target(to):
         return "has no valid target"
     if to.startswith(b"/") or up > depth or b".." in steps[up:]:
         return f"leads out of the folder, to {shown(to)}"
     return ""
+
+
+def is_target(to: bytes) -> bool:
+    """Say whether a link can have this target."""
+    return 0 < len(to) <= PATH_MAX and b"\0" not in to and max(map(len, to.split(b"/"))) <= NAME_MAX
+
+
+def with_links(entries: Iterable[Entry]) -> list[Entry]:
+    """Return the entries, and among them the links that their folders list apart. They are only for an image."""
+    found: dict[tuple[bytes, ...], Entry] = {}
+    for entry in entries:
+        # An entry of the same name comes later and replaces the link, so nothing ever lies behind a link.
+        found[entry.steps] = replace(entry, links=()) if entry.links else entry
+        for name, to in entry.links:
+            found[*entry.steps, name] = Entry(b"/".join((*entry.steps, name)), LINK, to=to)
+    return [found[steps] for steps in sorted(found)]
 
 
 def checked(entries: Iterable[Entry], *, most: int, most_bytes: int) -> Iterator[Entry]:
@@ -171,7 +200,7 @@ def checked(entries: Iterable[Entry], *, most: int, most_bytes: int) -> Iterator
             raise Unfit(f"{shown(entry.path)} lies in no folder")
         if entry.type == FOLDER:
             folders.append(steps)
-        count, size, last = count + 1, size + entry.size, steps
+        count, size, last = count + 1 + len(entry.links), size + entry.size, steps
         if count > most:
             raise Unfit(f"there are more than {most} files and folders")
         if size > most_bytes:
@@ -222,7 +251,7 @@ def _bytes_of(text: str) -> bytes:
 
 
 def _is_name(step: bytes) -> bool:
-    return 0 < len(step) <= NAME_MAX and step not in (b".", b"..") and b"\0" not in step
+    return 0 < len(step) <= NAME_MAX and step not in (b".", b"..") and b"\0" not in step and b"/" not in step
 
 
 def _is_count(value: object, most: int) -> bool:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from deployments.ensemble.members.build import SECRETS, secrets_in
 from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.members.surroundings import PLATFORM
 from node.image.rules import full_name
@@ -28,11 +29,13 @@ def image_of(params: Mapping[str, Any], *, node: str, owner: str, deployment: st
     """Return the name of the image that an execution uses on a node.
 
     `node` and `owner` are DIDs. The name of an image that is built there is the same as long as nothing that it depends
-    on changes.
+    on changes. As with BuildKit, the values of the build's secrets do not count.
     """
     build, said = params.get(BUILD), str(params.get("image") or "")
     if not build:
         return said
+    if secrets := secrets_in(params):
+        build = {**build, SECRETS: [[one["id"], one.get("secret")] for one in secrets]}
     parts = [node, owner, build, params.get(PLATFORM)]
     if build.get("pull") or build.get("no_cache") or params.get("pull_policy") == ALWAYS:
         parts.append(deployment)

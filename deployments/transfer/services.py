@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from deployments.formats.bundle import FILES_VOLUME
+from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.models import Transfer, Update
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.services.stop import ADVANCE
@@ -96,6 +96,7 @@ def _not_copied(volume: Volume) -> str:
         (volume.incoming_at, "it is a copy that is not whole yet"),
         (volume.disputed, "several people used it, and no administrator has said whose it is"),
         (volume.name == FILES_VOLUME, "it holds uploaded files, which travel by themselves"),
+        (volume.name == CACHES_VOLUME, "it holds the caches of builds, which each node makes itself"),
         (volume.owner and volume.owner.kind == Identity.Kind.PEER, "it belongs to another site"),
     )
     return next((why for holds, why in reasons if holds), "")

@@ -8,7 +8,7 @@ from collections.abc import Mapping as Variables
 from typing import Any, Final
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
+from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES, SECRETS
 from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.members.surroundings import HOST
 from deployments.ensemble.model import NO_NETWORK
@@ -22,12 +22,16 @@ from deployments.translate.storage.files import Carried
 from node.image.rules import full_name
 
 WHERE = "to build it, name the folder and the Dockerfile as they lie beside the compose file"
-# These make a build faster, or describe the image, and change nothing in it.
-SILENT: Final = frozenset({"cache_from", "cache_to", "provenance", "sbom"})
 WHY: Final = {
     "additional_contexts": "further folders: put the files into this one",
-    "secrets": "secrets: a build gets none",
-    "ssh": "keys: a build gets none",
+    "cache_from": "a cache from elsewhere: the node uses the steps of your earlier builds",
+    "cache_to": "a cache for elsewhere: the steps stay on the node",
+    "provenance": "attestations: the image gets none",
+    "sbom": "attestations: the image gets none",
+    "isolation": "isolation: only images for Windows have it",
+    "no_cache_filter": "single stages without the cache: `no_cache` repeats all of them",
+    "ulimits": "limits: each step of a build has those of an ordinary container",
+    "ssh": "keys: a build gets none; give it one as a secret",
     "tags": "tags: the image has one name",
     "platforms": "platforms: the image is made for the node, or for the `platform` of the service",
     "privileged": "rights: each step of a build has those of an ordinary container",
@@ -74,6 +78,8 @@ def read_build(service: Part, image: str, carried: Carried, environ: Variables[s
     if network := build.text("network"):
         if network in (NO_NETWORK, HOST):
             found["network"] = network
+        elif network != "default":
+            build.lost("network", "the build runs in the network of its deployment", "write none or host")
         if network == HOST:
             to_allow(build, "network", "host_namespaces")
     if hosts := [f"{name}:{address}" for name, address in _pairs(build, "extra_hosts", {}, ":=").items()]:
@@ -81,7 +87,12 @@ def read_build(service: Part, image: str, carried: Carried, environ: Variables[s
     if size := build.text("shm_size"):
         found["shm_size"] = size
     found |= {key: True for key in ("pull", "no_cache") if build.true(key)}
-    build.rest(why=WHY, silent=SILENT, known=members.BUILD)
+    if secrets := _secrets(build, carried):
+        found[SECRETS] = secrets
+    for key in ("provenance", "sbom", "privileged"):
+        if isinstance(given := build.node.items.get(key), Scalar) and given.text.lower() == "false":
+            build.take(key)  # nothing is lost
+    build.rest(why=WHY, known=members.BUILD)
     return {BUILD: found}
 
 
@@ -92,6 +103,26 @@ def share_builds(executions: Iterable[dict[str, Any]]) -> None:
     for one in listed:
         if BUILD not in one and (build := built.get(full_name(one["image"]))):
             one[BUILD] = build
+
+
+def _secrets(build: Part, carried: Carried) -> list[dict[str, str]]:
+    """Return the secrets that the Dockerfile can mount. Their `target` is their id there."""
+    found: dict[str, dict[str, str]] = {}
+    for path, row in build.rows(SECRETS):
+        name = target = row.text if isinstance(row, Scalar) else ""
+        if isinstance(row, Mapping):
+            one = Part(build.notes, path, row)
+            name, target = one.text("source"), one.text("target") or one.text("source")
+            one.rest(why=dict.fromkeys(("uid", "gid", "mode"), "the Dockerfile says this, in `RUN --mount`"))
+        value = carried.shared.get((SECRETS, name)) or {}
+        if known := {key: value[key] for key in ("secret", "content") if key in value}:
+            found[target] = {"id": target} | known
+        elif value:
+            hint = f"store it with {DMS} secret set, and write `external: true`"
+            build.notes.lost(path, row.mark, f"the secret {name[:60]!r} is no short text", hint)
+        elif (SECRETS, name) not in carried.shared:
+            build.notes.refuse(path, row.mark, f"there is no {name[:60]!r} in `secrets`", "define it there")
+    return list(found.values())
 
 
 def _lacking(build: Part, context: str, carried: Carried) -> str:

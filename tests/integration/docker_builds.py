@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 from docker import DockerClient
 
+from deployments.image.rules import image_of
 from dmsweb.cli.files.scan import scan
 from tests.integration.docker_rig import Rig
 from workers.executors.base import ExecutionRequest
@@ -23,20 +24,26 @@ class Build:
     """Makes the request for an image from a Dockerfile and a file `a.txt`."""
 
     def __init__(self, rig: Rig, folder: Path) -> None:
-        self._rig, self._store, self._top = rig, Store(folder / "store"), folder / "top"
-        self._top.mkdir()
-        (self._top / "a.txt").write_text("from the folder\n")
+        self._rig, self._store, self.top = rig, Store(folder / "store"), folder / "top"
+        self.top.mkdir()
+        (self.top / "a.txt").write_text("from the folder\n")
         # Other tests build images on the same engine at the same time.
         self.owner, self.second = (f"did:key:{uuid.uuid4().hex}" for _ in range(2))
 
     def __call__(self, text: str, *command: str, **changes: Any) -> ExecutionRequest:
-        (self._top / "Dockerfile").write_text(text)
-        digest = scan(self._top, lambda _, data: self._store.add(data)).digest
+        (self.top / "Dockerfile").write_text(text)
+        digest = scan(self.top, lambda _, data: self._store.add(data), for_image=True).digest
         params = {"image": "team/My_App:2", "build": {"context": digest} | changes.pop("build", {})}
         folder = Folder(self._store, digest, lambda: self._store.verify(digest), again=False)
         return self._rig.request(
             *command, params=params, context=folder, **{"owner_did": self.owner} | changes
         )
+
+    @staticmethod
+    def image_of(request: ExecutionRequest) -> str:
+        """Return the name of the image that the node builds for a request."""
+        owner = {"owner": request.owner_did, "deployment": request.deployment_id}
+        return image_of(request.params, node=request.node_did, **owner)
 
 
 @pytest.fixture

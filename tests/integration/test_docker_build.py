@@ -112,6 +112,10 @@ def test_a_build_that_fails_says_why(rig: Rig, build: Build) -> None:
     assert failed.value.cause is Cause.BUILD_FAILED
     assert "the reason\n" in rig.text(request.execution_id)
     rig.docker.remove(request.execution_id)
-    for text, said in (("COPY --chmod=1 a b", "Dockerfile: line 2: "), ("COPY none /", "none")):
+    for text, said in (
+        ("COPY --chmod=1 a b", "Dockerfile: line 2: .* the folder has no /a"),
+        ("COPY none /", "none"),
+        ("RUN --mount=type=secret,id=key,required true", "line 2: .* the secret key is missing"),
+    ):
         with pytest.raises(ExecutorError, match=said):
             rig.docker.start(build(f"FROM {REFERENCE}\n{text}\n"))

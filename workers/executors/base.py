@@ -19,6 +19,7 @@ from typing import Any, Protocol
 from deployments.allocation.rules.names import Layout, Naming
 from deployments.ensemble.members.networks import Attachment
 from deployments.ensemble.members.starting import Hook
+from deployments.formats.entries import Entry
 from deployments.image.rules import Ran
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
@@ -111,6 +112,12 @@ class Context(Protocol):
 
     def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
         """Yield a tar archive of the files in `own`, and of the `wanted` files and folders with all that is in them."""
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield the files, folders and links that a build may use, each folder before its content."""
+
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of one of these files."""
 
     def drop(self) -> None:
         """Delete what this node has fetched and no longer needs."""

@@ -10,7 +10,7 @@ from functools import cached_property
 
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.files.services import ignored_by_build
-from deployments.formats.entries import LINK, Entry, text_of
+from deployments.formats.entries import LINK, Entry, text_of, with_links
 from deployments.formats.ignore import Ignored
 from workers.executors.base import Inside
 from workers.files.store import Store
@@ -44,6 +44,14 @@ class Folder:
     def archive(self, own: Mapping[str, bytes], wanted: Sequence[str]) -> Iterator[bytes]:
         """Return an archive that belongs to root. A link on the way to what is `wanted` could lead to anything."""
         return self._archive(own, wanted, self._ignored)
+
+    def entries(self) -> Iterator[Entry]:
+        """Yield what the ignore files leave, with the links that lead out of the folder. `archive` lacks those."""
+        return self._ignored.kept(with_links(self._store.entries(self._digest)))
+
+    def content(self, entry: Entry) -> Iterator[bytes]:
+        """Yield the content of a file."""
+        return self._store.content(entry)
 
     @cached_property
     def _ignored(self) -> Ignored:

@@ -10,8 +10,9 @@ import os
 import re
 import subprocess
 import tempfile
+from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, Final
 
@@ -29,6 +30,7 @@ from deployments.formats.entries import (
     ROOT,
     Entry,
     Unfit,
+    is_target,
     text_of,
 )
 from deployments.formats.repository import Repository
@@ -187,6 +189,7 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
     if len(rows) >= NUMBERS.files_max_count:
         raise _failed(repository, f"it has more than {NUMBERS.files_max_count} files")
     entries, left_out = [Entry(ROOT, FOLDER, 0o755)], []
+    outward: list[Entry] = []
     with subprocess.Popen(
         git.words("cat-file", "--batch"),
         stdin=subprocess.PIPE,
@@ -211,13 +214,24 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
                 entry.check()
                 entries.append(entry)
             except Unfit as unfit:
-                left_out.append(unfit.detail)
+                if repository.dockerfile is not None and is_target(entry.to):
+                    outward.append(entry)
+                else:
+                    left_out.append(unfit.detail)
     bundle = _bundled(store, entries)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
-        bundle = _bundled(
-            store, list(ignored_by_build(store, bundle.digest, repository.dockerfile).kept(entries))
-        )
+        ignored = ignored_by_build(store, bundle.digest, repository.dockerfile)
+        kept = ignored.kept(sorted([*entries, *outward], key=lambda entry: entry.steps))
+        bundle = _bundled(store, _listed_apart(list(kept), set(outward)))
     return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
+
+
+def _listed_apart(entries: list[Entry], outward: set[Entry]) -> list[Entry]:
+    """Return the entries with each link that leads out in the `links` of its folder."""
+    links: defaultdict[tuple[bytes, ...], list[tuple[bytes, bytes]]] = defaultdict(list)
+    for link in filter(outward.__contains__, entries):
+        links[link.steps[:-1]].append((link.steps[-1], link.to))
+    return [replace(one, links=tuple(links.get(one.steps, ()))) for one in entries if one not in outward]
 
 
 def _bundled(store: Store, entries: list[Entry]) -> Bundle:

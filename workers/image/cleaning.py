@@ -77,11 +77,12 @@ def turn(node: Node, lacking: int = 0) -> int:
         return 0
     seen, stored = _record(node, stock)
     wanted = _wanted_gone(node, seen)
+    lacking = max(lacking, bytes_lacking(node))
     due = expendable(
         stored,
         now=timezone.now(),
         kept_s=NUMBERS.image_kept_s,
-        lacking=max(lacking, bytes_lacking(node)),
+        lacking=lacking,
     )
     freed = 0
     by_id = {one.image_id: one for one in seen}
@@ -89,6 +90,15 @@ def turn(node: Node, lacking: int = 0) -> int:
         freed += _delete(node, stock, by_id[key], asked=key in wanted)
     if freed or wanted:
         _record(node, stock)
+    return freed + _delete_caches(node, 0.0 if lacking > freed else NUMBERS.image_kept_s)
+
+
+def _delete_caches(node: Node, unused_s: float) -> int:
+    """Delete the caches that no build has used for so long, and return their size."""
+    from workers.executors.docker.images.building import caches
+
+    if freed := caches.clean(settings.DMS_HOME.root, unused_s):
+        node_event(node, "image", f"deleted caches of builds ({show_bytes(freed)})")
     return freed
 
 

@@ -22,7 +22,7 @@ from typing import Any
 
 import psutil
 
-from deployments.formats.bundle import FILES_VOLUME
+from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.rules.host_paths import means_engine
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
@@ -111,7 +111,7 @@ def found_folders(home: Path) -> set[tuple[str, str]]:
         found |= {
             (owner.name, entry.name)
             for entry in _entries(Path(owner.path))
-            if NAME.fullmatch(entry.name) or entry.name == FILES_VOLUME
+            if NAME.fullmatch(entry.name) or entry.name in (FILES_VOLUME, CACHES_VOLUME)
         }
     return found
 

@@ -12,6 +12,7 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
 from deployments.ensemble.effects import UNMOUNTED, unmounted
 from deployments.ensemble.graph import starts_sooner
+from deployments.ensemble.members.build import secrets_in
 from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
@@ -54,7 +55,7 @@ CONTAINER_OPTIONS = "container_options"
 RESOURCE_LIMITS = "resource_limits"
 BUNDLES = "bundles"
 SECRETS, KEYS = "secrets", "keys"
-BUILDS = "builds"
+BUILDS, BUILD_SECRETS = "builds", "build_secrets"
 RESULTS = "results"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
@@ -82,6 +83,7 @@ LATER_FEATURES: Final = MappingProxyType(
         "0.2.0",
     )
     | {IN_NETWORKS: "0.3.0"}
+    | {BUILD_SECRETS: "0.3.0"}
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
     | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
 )
@@ -341,6 +343,8 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield DOWNLOADS
         if item.execution.params.get(BUILD):
             yield BUILDS
+        if secrets_in(item.execution.params):
+            yield BUILD_SECRETS
         if secrets_of(item):
             yield SECRETS
         if item.keys:

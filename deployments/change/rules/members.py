@@ -20,7 +20,7 @@ from node.pages.rules.formats import span
 Path = tuple[str, ...]
 VALUE_MAX: Final = 200
 # The member that tells the items of a list apart.
-_KEYED: Final = {FILES: "path", "volume": "mount_destination"}
+_KEYED: Final = {FILES: "path", "volume": "mount_destination", "secrets": "id"}
 _UNSHOWN: Final = frozenset({MODIFIED, "formerly"})
 # The contents of files, scripts and keys.
 _CONTENTS: Final = frozenset({"content", "base64", "dockerfile_inline", "scripts", "keys"})
@@ -79,7 +79,7 @@ def _by_key(name: str, items: list[Any] | tuple[Any, ...]) -> dict[str, Any]:
 
 def _text(path: Path, value: Any) -> str:
     only_name = path[0] == VARIABLES and SECRET.fullmatch(str(value))
-    names_a_secret = only_name or (path[-1] == MEMBER and path[0] in (FILES, LOGIN))
+    names_a_secret = only_name or (path[-1] == MEMBER and path[0] in (FILES, LOGIN, "build"))
     if not _CONTENTS.isdisjoint((path[0], path[-1])) or (_PRIVATE.search(path[-1]) and not names_a_secret):
         return HIDDEN
     if isinstance(value, int) and path[-1] in ("size", "shm_size"):

@@ -11,7 +11,7 @@ from deployments.ensemble.members.container import BUILD, CONTEXT, SIZES, read_h
 from deployments.ensemble.members.fields import Fields, Shape, fields, text_of
 from deployments.ensemble.members.surroundings import HOST, OWN_LABELS
 from deployments.ensemble.model import NO_NETWORK
-from deployments.ensemble.names import VARIABLE
+from deployments.ensemble.names import SECRET, VARIABLE
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, Scalar
 from deployments.formats.entries import is_digest
@@ -23,6 +23,12 @@ _PAIRS: fragments.Schema = {
         {"type": "object", "additionalProperties": {"type": ["string", "number", "boolean", "null"]}},
         {"type": "array", "items": fragments.TEXT},
     ]
+}
+SECRETS: Final = "secrets"
+_OF_SECRET: fragments.Schema = {
+    "id": fragments.text("its name in the Dockerfile"),
+    "secret": fragments.text("the name of a secret of the site"),
+    "content": {"type": "string", "description": "the value itself, which the ensemble then keeps"},
 }
 _OF_BUILD: fragments.Schema = {
     CONTEXT: fragments.text(
@@ -38,6 +44,9 @@ _OF_BUILD: fragments.Schema = {
     ),
     "extra_hosts": fragments.items(fragments.TEXT, "entries of /etc/hosts during the build"),
     "shm_size": fragments.amount("size of /dev/shm during the build", "bytes"),
+    SECRETS: fragments.items(
+        fragments.members(_OF_SECRET, "one secret", "id"), "what `RUN --mount=type=secret` can read"
+    ),
     "pull": {"type": "boolean", "description": "ask the registry for newer base images, once a deployment"},
     "no_cache": {"type": "boolean", "description": "repeat every step, once a deployment"},
 }
@@ -48,6 +57,7 @@ MEMBERS: fragments.Schema = {
     }
 }
 _SHAPE = Shape("a build", _OF_BUILD.keys())
+_SECRET = Shape("a secret of a build", _OF_SECRET.keys())
 _STAGE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 
 
@@ -94,6 +104,8 @@ def read_build(execution: Fields) -> dict[str, Any]:
         found["extra_hosts"] = hosts
     if size := build.quantity("shm_size", SIZES, 1):
         found["shm_size"] = size
+    if secrets := _secrets(build):
+        found[SECRETS] = secrets
     for key in ("pull", "no_cache"):
         if build.boolean(key):
             found[key] = True
@@ -103,6 +115,34 @@ def read_build(execution: Fields) -> dict[str, Any]:
 def dockerfile_of(build: MapOf[str, Any]) -> str:
     """Return the path of a build's Dockerfile in its folder; empty for an inline one."""
     return "" if build.get("dockerfile_inline") else str(build.get("dockerfile") or DOCKERFILE)
+
+
+def secrets_in(params: MapOf[str, Any]) -> list[MapOf[str, str]]:
+    """Return the secrets of an execution's build."""
+    build = params.get(BUILD)
+    return list(build.get(SECRETS) or ()) if isinstance(build, MapOf) else []
+
+
+def _secrets(build: Fields) -> list[dict[str, str]]:
+    found: dict[str, dict[str, str]] = {}
+    for path, item in build.rows(SECRETS, hint="write `- {id: npmrc, secret: NAME}`"):
+        one = fields(build.context, _SECRET, item, path)
+        if one is None:
+            continue
+        name = one.text("id", required="its name in `RUN --mount=type=secret,id=NAME`")
+        if name in found:
+            one.error("id", f"two secrets are called {name[:60]!r}", "give each its own id")
+        if (one.find("secret") is None) == (one.find("content") is None):
+            one.error(
+                "secret", "it needs either `secret` or `content`", "name a secret of the site: `secret: NAME`"
+            )
+        elif secret := one.text("secret"):
+            if not SECRET.fullmatch(secret):
+                one.error("secret", f"{secret[:60]!r} is no name of a secret", "letters, digits, _, . and -")
+            found[name] = {"id": name, "secret": secret}
+        else:
+            found[name] = {"id": name, "content": one.text("content", may_be_empty=True)}
+    return list(found.values())
 
 
 def _pairs(build: Fields, key: str) -> dict[str, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from itertools import takewhile
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
@@ -12,6 +13,7 @@ PREFIX: Final = "login."
 # Other names of Docker's own registry.
 _HUBS: Final = frozenset({"", "index.docker.io", "registry-1.docker.io", "hub.docker.com"})
 _HOST: Final = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,80}[a-z0-9])?(?::[0-9]{1,5})?")
+_FROM: Final = re.compile(r"(?:^--|[=,])from=([^,]*)", re.IGNORECASE)
 _BACKTICK: Final = re.compile(r"^#[ \t]{0,20}escape[ \t]{0,20}=[ \t]{0,20}`", re.IGNORECASE | re.MULTILINE)
 
 
@@ -38,8 +40,9 @@ def images_in(dockerfile: str) -> list[str]:
         word, *rest = [one for one in line.split() if one.upper() != "ONBUILD"] or [""]
         if word.upper() == "FROM":
             images += [one for one in rest if not one.startswith("--")][:1]
-        elif word.upper() == "COPY":
-            images += [one.partition("=")[2] for one in rest if one.lower().startswith("--from=")][:1]
+        elif word.upper() in ("COPY", "RUN"):
+            options = takewhile(lambda one: one.startswith("--"), rest)
+            images += [name for one in options for name in _FROM.findall(re.sub("[\"']", "", one))]
     return list(filter(None, images))
 
 

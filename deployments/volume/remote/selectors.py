@@ -14,7 +14,7 @@ from capabilities.rules.refusal import Refusal, not_found
 from capabilities.selectors import site_context, site_identity
 from capabilities.services import authorize
 from deployments.ensemble.model import Ensemble, VolumeSpec
-from deployments.formats.bundle import FILES_VOLUME
+from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.models import Deployment
 from deployments.volume.remote.messages import FILES
 from node.models import Node, Peer, Volume
@@ -25,9 +25,9 @@ MISSING = "volume_missing"
 
 
 def stored_for(site: Identity) -> QuerySet[Volume]:
-    """Return the volumes that this site's nodes have for another site, without the stores of uploaded files."""
+    """Return the volumes that this site's nodes have for another site, without uploaded files and caches."""
     rows = Volume.objects.filter(owner=site, node__site="", delete_wanted=False)
-    return rows.exclude(name=FILES_VOLUME).select_related("node")
+    return rows.exclude(name__in=(FILES_VOLUME, CACHES_VOLUME)).select_related("node")
 
 
 def stored_refused(site: Identity, volume_id: int) -> Refusal | None:

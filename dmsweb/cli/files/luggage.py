@@ -27,7 +27,7 @@ class Packed:
     name: str
     digest: str
     ignored: Ignored | None
-    dated: bool
+    for_image: bool
 
 
 class Luggage:
@@ -81,6 +81,7 @@ class Luggage:
         key = (self._place(name).resolve(), ignoring, dockerfile)
         if key not in self._found:
             place, read, ignored = key[0], files_of(key[0]), None
+            for_image = dockerfile is not None
             if not ignoring:
                 _demand_small(place, name)
             try:
@@ -91,11 +92,11 @@ class Luggage:
                         else Ignored.for_build(read, dockerfile)
                     )
                 self.announce(name, ignored)
-                digest = scan(place, ignored=ignored, dated=dockerfile is None).digest
+                digest = scan(place, ignored=ignored, dated=not for_image, for_image=for_image).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
-            self._found[key] = Packed(name, digest, ignored, dated=dockerfile is None)
+            self._found[key] = Packed(name, digest, ignored, for_image)
         return self._found[key].digest
 
     def carried(self, name: str) -> str:
@@ -109,7 +110,14 @@ class Luggage:
     def upload(self, session: Session) -> None:
         """Upload everything that was packed, and name what had to be left out."""
         for (place, _, _), packed in self._found.items():
-            found = upload(session, place, packed.name, ignored=packed.ignored, dated=packed.dated)
+            found = upload(
+                session,
+                place,
+                packed.name,
+                ignored=packed.ignored,
+                dated=not packed.for_image,
+                for_image=packed.for_image,
+            )
             if found.digest != packed.digest:
                 said = f"{packed.name} changed while it was read"
                 raise Refusal("file_changed", said, hint="try again when nothing writes to it")

@@ -26,6 +26,7 @@ from deployments.formats.entries import (
     SMALL_BYTES,
     Entry,
     checked,
+    is_target,
     leaves,
     shown,
     time_of,
@@ -62,12 +63,14 @@ def scan(
     ignored: Ignored | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
+    for_image: bool = False,
 ) -> Scanned:
     """Read a file or folder, and give all its chunks to `sink`. Raise Refusal if it cannot be read, or is too large.
 
-    With `dated`, the files keep their times, which then count for the digest.
+    With `dated`, the files keep their times, which then count for the digest. Links that lead out of the folder travel
+    only `for_image`.
     """
-    reader = Reader(path, sink, ignored or Ignored(), dated=dated)
+    reader = Reader(path, sink, ignored or Ignored(), dated=dated, for_image=for_image)
     listed, names = bytearray(), list[str]()
 
     def write(size: int) -> None:
@@ -96,8 +99,10 @@ def scan(
 class Reader:
     """Reads the entries of one file or folder."""
 
-    def __init__(self, top: Path, sink: Sink, ignored: Ignored, *, dated: bool = False) -> None:
-        self._dated = dated
+    def __init__(
+        self, top: Path, sink: Sink, ignored: Ignored, *, dated: bool = False, for_image: bool = False
+    ) -> None:
+        self._dated, self._for_image = dated, for_image
         self.left_out: list[str] = []
         self._top = os.fsencode(top)
         self._sink = sink
@@ -142,8 +147,20 @@ class Reader:
         if stat.S_ISREG(status.st_mode):
             yield self._file(self._top, os.path.basename(self._top))  # noqa: PTH119
             return
-        yield self._entry(ROOT, FOLDER, status), b""
+        yield replace(self._entry(ROOT, FOLDER, status), links=self._links(self._top, b"")), b""
         yield from self._below(self._top, b"")
+
+    def _links(self, folder: bytes, path: bytes) -> tuple[tuple[bytes, bytes], ...]:
+        """Return the links of a folder that lead out, if they travel."""
+        if not self._for_image:
+            return ()
+        with os.scandir(folder) as listed:
+            links = sorted((place.name, os.readlink(place.path)) for place in listed if place.is_symlink())  # noqa: PTH115
+        return tuple(
+            (name, to)
+            for name, to in links
+            if is_target(to) and leaves(to, path.count(b"/")) and not self._ignored.matches(path + name)
+        )
 
     def _below(self, folder: bytes, path: bytes) -> Iterator[Found]:
         with os.scandir(folder) as listed:
@@ -156,9 +173,13 @@ class Reader:
                     continue
                 below = self._below(place.path, inside + b"/")
                 first = next(below, None)
-                if left and first is None:
+                links = self._links(place.path, inside + b"/")
+                if left and first is None and not links:
                     continue
-                yield self._entry(inside, FOLDER, place.stat(follow_symlinks=False)), b""
+                yield (
+                    replace(self._entry(inside, FOLDER, place.stat(follow_symlinks=False)), links=links),
+                    b"",
+                )
                 if first is not None:
                     yield first
                 yield from below
@@ -167,7 +188,8 @@ class Reader:
             elif place.is_symlink():
                 to = os.readlink(place.path)  # noqa: PTH115 - a Path would lose "./"
                 if why := leaves(to, inside.count(b"/")):
-                    self.left_out.append(f"{shown(inside)} {why}")
+                    if not (self._for_image and is_target(to)):
+                        self.left_out.append(f"{shown(inside)} {why}")
                 else:
                     yield (
                         Entry(inside, LINK, to=to, modified=self._time(place.stat(follow_symlinks=False))),

@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import random
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
 import pytest
 
+from deployments.secret.rules.registries import images_in
 from workers.executors.docker.rules.dockerfile import (
     SHELL,
     Step,
     Unbuildable,
     command_of,
+    expanding,
     line_of,
-    mounted,
     needed,
     sources_of,
     stages_of,
     steps_of,
 )
+from workers.executors.docker.rules.instructions.copies import Copy, changed, copy_of, owner_in
+from workers.executors.docker.rules.instructions.mounts import Mount, RunOptions, options_of
+from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
 
 
 def one(text: str) -> Step:
@@ -23,8 +32,26 @@ def one(text: str) -> Step:
     return step
 
 
-def named(image: str) -> str:
-    return f"id({image})"
+def options(text: str, **variables: str) -> RunOptions:
+    with expanding(step := one(text), variables) as expansion:
+        return options_of(step, expansion, "/app")
+
+
+def copy(text: str, **variables: str) -> Copy:
+    with expanding(step := one(text), variables) as expansion:
+        return copy_of(step, expansion, "/app")
+
+
+def read(text: str) -> None:
+    for step in steps_of(text):
+        with expanding(step, {"U": "http://127.0.0.1/"}) as expansion:
+            if step.word == "RUN":
+                options_of(step, expansion, "/")
+                command_of(step, SHELL, {})
+            elif step.word in ("COPY", "ADD"):
+                copy_of(step, expansion, "/")
+            else:
+                line_of(step)
 
 
 def test_lines_that_continue_become_one_and_comments_go() -> None:
@@ -34,7 +61,7 @@ def test_lines_that_continue_become_one_and_comments_go() -> None:
         (4, "RUN", "one  && two  && three"),
     ]
     # The engine must not take the next line for the rest of this one.
-    assert line_of(one("ENV A=b\\ \\\n\n"), named) == "ENV A=b"
+    assert line_of(one("ENV A=b\\ \\\n\n")) == "ENV A=b"
 
 
 def test_only_the_stages_that_the_result_needs_are_built() -> None:
@@ -62,7 +89,7 @@ def test_a_command_gets_the_arguments_of_its_build() -> None:
     assert command_of(one('RUN ["make"]'), SHELL, {"A": "b"})[2:] == ['export A=b; exec "$@"', "sh", "make"]
     assert command_of(one("RUN [ -e /x ]"), SHELL, {})[2] == "[ -e /x ]"
     script = one("RUN --network=none <<-'EOF'\n\tset -e\n\techo $((1 << 2))\n\tEOF\n")
-    assert command_of(script, SHELL, {})[2] == "set -e\necho $((1 << 2))"
+    assert command_of(script, SHELL, {})[2] == "set -e\necho $((1 << 2))\n"
 
 
 def test_lines_below_a_command_are_its_input() -> None:
@@ -72,26 +99,44 @@ def test_lines_below_a_command_are_its_input() -> None:
         one("RUN <<EOF\necho\n")
 
 
-def test_what_a_command_mounts_is_copied() -> None:
+def test_a_mount_has_the_defaults_of_buildkit() -> None:
     text = (
-        "RUN --mount=type=cache,target=/c --mount=source=uv.lock,target=uv.lock --mount=from=t,dst=/y uv sync"
+        "RUN --mount=type=cache,target=$C --mount=source=../uv.lock,target=uv.lock --mount=FROM=t,dst=/y,rw"
+        " --mount=type=secret,id=npmrc --mount=type=secret,id=key,env=KEY,required --mount=type=ssh uv sync"
     )
-    assert list(mounted(one(text), named)) == ['COPY ["uv.lock", "uv.lock"]', 'COPY --from=id(t) [".", "/y"]']
+    assert options(text, C="/c/").mounts == (
+        Mount(kind="cache", target="/c", name="/c"),
+        Mount(kind="bind", target="/app/uv.lock", source="/uv.lock", read_only=True),
+        Mount(kind="bind", target="/y", stage="t"),
+        Mount(kind="secret", target="/run/secrets/npmrc", name="npmrc", read_only=True, mode=0o400),
+        Mount(
+            kind="secret", target="", name="key", read_only=True, mode=0o400, variable="KEY", required=True
+        ),
+    )
     assert command_of(one(text), SHELL, {})[2] == "uv sync"
+    # The site decides with this list who may change a deployment, and which login the build gets.
+    assert images_in(f"FROM a\n{text} --from=other") == ["a", "t"]
 
 
 @pytest.mark.parametrize(
     ("step", "said"),
     [
-        ("RUN --mount=type=secret,id=x cat /run/secrets/x", "a build gets no secrets"),
-        ("RUN --security=insecure mount", "BuildKit"),
-        ("RUN --network=host x", "BuildKit"),
-        ("COPY --chmod=755 a /a", "give the file this mode"),
+        ("RUN --mount=type=ssh,required git clone x", "no SSH agent"),
+        ("RUN --security=insecure mount", "the rights of an ordinary container"),
+        ("RUN --mount=type=cash,target=/a x", "it has bind, cache, tmpfs"),
+        ("RUN --mount=type=cache x", "needs a target"),
+        ("RUN --mount=target=. x", "set a WORKDIR first"),
+        ("RUN --mount=target=/a,uid=1 x", "has no 'uid'"),
+        ("RUN --mount=type=cache,target=/a,mode=rwx x", "such as 0755"),
+        ("RUN --mount=type=cache,target=${A x", "is no variable"),
+        ("COPY --chmod=999 a /a", "such as 755"),
+        ("COPY --parents a /a", "COPY has --chown, --chmod"),
+        ("ADD $U /a", "download it with RUN"),
+        ("ONBUILD RUN <<EOF\nx\nEOF", "put the lines into a file"),
         ("ADD http://127.0.0.1:8080/ /a", "download it with RUN"),
         ('ADD ["HTTPS://x", "/a"]', "download it with RUN"),
         ("COPY --from=$X /a /a", "no variable"),
-        ("COPY --chown=à--from=private /a /a", "only ASCII"),
-        ("COPY <<EOF /a", "put the lines into a file"),
+        ("COPY <<EOF\nx\nEOF", "a source and a destination"),
         ("RUN true <<EOF", "no line EOF ends it"),
         ("FROM private", "cannot ask for another one"),
         ("RUNN x", "did you mean RUN?"),
@@ -99,8 +144,7 @@ def test_what_a_command_mounts_is_copied() -> None:
 )
 def test_what_cannot_be_built_is_named_with_its_line(step: str, said: str) -> None:
     with pytest.raises(Unbuildable) as refused:
-        for found in steps_of(f"\n\n{step}\n"):
-            list(mounted(found, named)) if found.word == "RUN" else line_of(found, named)
+        read(f"\n\n{step}\n")
     assert said in str(refused.value) and str(refused.value).startswith("line 3: ")
 
 
@@ -111,10 +155,88 @@ def test_the_engine_gets_only_the_files_that_it_needs() -> None:
     assert sources_of(["COPY . ."]) == [""]
 
 
-def test_the_engine_downloads_nothing_whatever_a_variable_holds() -> None:
-    assert line_of(one("ADD $U h${X} /a"), named) == "ADD ./$U ./h${X} /a"
-    assert line_of(one('ADD ["${U}", "/a"]'), named) == 'ADD ["./${U}", "/a"]'
-    assert (
-        line_of(one('COPY --link --chown="$A:1" --from=x a /b'), named)
-        == "COPY --chown=$A:1 --from=id(x) a /b"
+def test_the_engine_gets_no_variable_and_no_address() -> None:
+    found = copy("ADD $A .", A="a b$C")
+    assert found.line(found.sources[0]) == r'ADD ["\"./a b\\$C\"", "/app/"]'
+    found = copy("COPY --from=x a /b")
+    assert found.is_plain and found.line("/a", "id") == 'COPY --from=id ["/a", "/b"]'
+    assert not any(copy(f"COPY {rest} /b").is_plain for rest in ("a b", "a*", "--chown=a a", "--link a"))
+
+
+def test_a_word_means_what_it_does_in_a_shell() -> None:
+    chance = random.Random(35)
+    pieces = [
+        "$A ",
+        "${A}",
+        "${E:-x}",
+        "${E-x}",
+        "${N-$A}",
+        "${A:+y}",
+        "${N+y}",
+        "${A#*.}",
+        "${A##*.}",
+        "${A%.*}",
+    ]
+    pieces += ["${A%%.?*}", "${A/./-}", "${A//./-}", "\\$A", "a", "\\\\"]
+    words = [
+        "".join(
+            chance.choice(("{}", '"{}"', "'{}'")).format(chance.choice(pieces).replace(" ", "."))
+            for _ in range(chance.randint(1, 4))
+        )
+        for _ in range(300)
+    ]
+    variables = {"A": "a.tar.gz", "E": ""}
+    script = "".join(f"printf '%s\\n' x{word}\n" for word in words)
+    shown = subprocess.run(
+        ["/bin/bash"], input=script, env=variables, capture_output=True, text=True, check=True
     )
+    values = [Expansion(variables).word(f"x{word}") for word in words]
+    assert values == shown.stdout.splitlines()
+    assert words_of(" ".join(words)) == words
+    assert [Expansion(variables).word(literal(value)) for value in values] == values
+
+
+@pytest.mark.parametrize("word", ["${A:-" * 1000, "$A" * 1000, "${A/*a*a*a*b/}", "${A//a/$A}"])
+def test_a_word_takes_little_time_and_memory(word: str) -> None:
+    with pytest.raises(BadWord, match="more than"):
+        Expansion({"A": "a" * 1000}).word(word)
+
+
+def test_a_mode_changes_as_with_chmod(tmp_path: Path) -> None:
+    chance = random.Random(35)
+    for number in range(60):
+        path, mode, folder = tmp_path / str(number), chance.randrange(0o1000), number % 2 == 0
+        path.mkdir() if folder else path.touch()
+        path.chmod(mode)
+        change = ",".join(
+            chance.choice(("u", "go", "a", "ug"))
+            + chance.choice("+-=")
+            + chance.choice(("r", "wX", "rx", "u", ""))
+            for _ in range(chance.randint(1, 3))
+        )
+        subprocess.run(["chmod", change, path], check=True)
+        assert changed(mode, change, folder=folder) == path.stat().st_mode & 0o7777, (oct(mode), change)
+
+
+def test_an_owner_is_looked_up_in_the_image() -> None:
+    tables = ("broken\napp:x:7:8::/:\n", "staff:x:50:\n")
+    owners = [owner_in(owner, *tables) for owner in ("app", "app:staff", "5", "5:6", "nobody")]
+    assert owners == [(7, 8), (7, 50), (5, 5), (5, 6), (0, 0)]
+
+
+def test_any_instruction_is_read_or_refused_with_its_line() -> None:
+    chance = random.Random(35)
+    pieces = [
+        *"\"'\\$,= \n{}[]\0é",
+        "--mount=",
+        "type=secret",
+        "type=tmpfs",
+        "target=/a",
+        "size=",
+        "--chmod=",
+        "<<",
+    ]
+    pieces += ["<<-E", "\nE\n", "${U", "%", "/", ":?", "env=", "7", " a ", "--link"]
+    for _ in range(5_000):
+        with suppress(Unbuildable):
+            read(chance.choice(("RUN ", "COPY ")) + "".join(chance.choices(pieces, k=chance.randint(1, 9))))

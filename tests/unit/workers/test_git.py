@@ -95,6 +95,13 @@ def test_a_repository_for_a_build_lacks_what_it_ignores(address: str, tmp_path: 
     assert set(names(store, found.bundle.digest)) == {".", ".dockerignore", "rules", "run.sh"}
 
 
+def test_a_repository_for_a_build_keeps_a_link_that_leads_out(address: str, tmp_path: Path) -> None:
+    store = Store(tmp_path)
+    found = fetched(store, replace(Repository.parse(address), dockerfile="Dockerfile"))
+    assert next(store.entries(found.bundle.digest)).links == ((b"outside", b"/etc/passwd"),)
+    assert found.left_out == ("module is a repository of its own",)
+
+
 @pytest.mark.parametrize(
     ("more", "why"),
     [

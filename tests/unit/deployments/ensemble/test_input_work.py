@@ -164,5 +164,5 @@ def test_texts_on_which_patterns_would_try_every_cut_are_read() -> None:
     form = template("t", "a: [{{ a }},{{ b }},{{ c }},{{ d }}]\n", {"fields": {name: {} for name in "abcd"}})
     assert read(form, "a: [" + "," * 19_000) is None
     assert registries_in("\n" * 1_000_000 + "x\nFROM --platform=a ghcr.io/b") == ["ghcr.io"]
-    assert line_of(Step(1, "LABEL", "a=b" + " \\" * 400_000), str) == "LABEL a=b"
+    assert line_of(Step(1, "LABEL", "a=b" + " \\" * 400_000)) == "LABEL a=b"
     assert resolve_text("[" * 1_000_000 + "${A}", Path(), {}).startswith("[[[")

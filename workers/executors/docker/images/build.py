@@ -27,6 +27,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.build_log import BuildLog
+from workers.executors.docker.images.building.files import Files
 from workers.executors.docker.images.checks import look
 from workers.executors.docker.images.steps import Steps
 from workers.executors.docker.images.workbench import Workbench, forget_unused
@@ -97,7 +98,8 @@ class Builder:
         path = str(build.get("dockerfile") or DOCKERFILE)
         began = time.time()
         bench = Workbench(self._engine, self._networks, self._home, request, context, log)
-        steps = Steps(bench, request, "/".join(self._engine.platform), resolve)
+        files = Files(self._engine, self._home, request, context, bench)
+        steps = Steps(bench, files, request, "/".join(self._engine.platform), resolve)
         try:
             text = build.get("dockerfile_inline") or context.read(path)
             if text is None:

@@ -9,17 +9,15 @@ from __future__ import annotations
 import hashlib
 import json
 import re
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import replace
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
 import psutil
-import requests
-from docker.errors import APIError, DockerException, NotFound
+from docker.errors import APIError, NotFound
 
 from capabilities.rules.full_disk import engine_root, free_bytes
 from capabilities.rules.numbers import NUMBERS
@@ -27,11 +25,16 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.members.surroundings import HOST
 from deployments.ensemble.model import NO_NETWORK
+from deployments.formats.archives import END
 from deployments.logs.query import LogQuery
+from deployments.secret.rules.masking import MASK, Covers, stand_ins
+from node.workers.stopping import leave_if_stopping
 from workers.executors.base import BUILDING, Cause, Context, ExecutionRequest, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words
 from workers.executors.docker.images.build_log import BuildLog
+from workers.executors.docker.images.building.layer import Layer, enclosed
+from workers.executors.docker.images.building.watch import WATCH_S, Watch
 from workers.executors.docker.images.exchange import asked
 from workers.executors.docker.images.rules import FULL
 from workers.executors.docker.network import Networks
@@ -41,15 +44,37 @@ from workers.executors.docker.rules.limits import refused, without
 
 WRITTEN: Final = ".dms-dockerfile"
 IGNORED: Final = ".dockerignore"
+ADDED: Final = "layer.tar"
 # In this folder of the home, a file for each command of a build names the image that it has made.
 KNOWN: Final = "work/steps"
 # How the engine names the image of a step in its output.
 STEP: Final = re.compile(r"^ ---> ([0-9a-f]{12,64})$", re.MULTILINE)
-WATCH_S: Final = 1.0
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
 PROGRESS_EVERY_S: Final = 0.7
 # Options of a container that the commands of its build have, too.
-ALSO: Final = ("init", "dns", "dns_search", "dns_opt")
+ALSO: Final = ("dns", "dns_search", "dns_opt")
+
+
+@dataclass(frozen=True, slots=True)
+class Extras:
+    """What the container of one command has besides its image.
+
+    `tmpfs` has the options for each path. `secrets` never enter the log. `grown` returns how many bytes it has added
+    to its caches.
+    """
+
+    binds: Sequence[Mapping[str, object]] = ()
+    tmpfs: Mapping[str, str] = field(default_factory=dict)
+    secrets: Sequence[bytes] = field(default=(), repr=False)
+    grown: Callable[[], int] = lambda: 0
+
+
+@dataclass(frozen=True, slots=True)
+class Done:
+    """The result of a command. The `image` lacks what it did in `volumes`, the engine's names by their paths."""
+
+    image: str
+    volumes: Mapping[str, str]
 
 
 class Workbench:
@@ -77,12 +102,25 @@ class Workbench:
         self._progress, self._tell_at = BUILDING, 0.0
         self._until = time.monotonic() + NUMBERS.image_build_s
         self._why = ""
+        self._look_at = 0.0
 
     def tell(self, where: str, what: str) -> None:
         """Say in the log and to whoever waits which step begins."""
         self._log.write(f"{where}: {what}\n")
         self._progress, self._tell_at = f"{BUILDING}: {where}", time.monotonic() + PROGRESS_EVERY_S
         self._request.progress(self._progress)
+
+    def write(self, text: str) -> None:
+        """Append to the log."""
+        self._log.write(text)
+
+    def proceed(self, written: int = 0) -> None:
+        """Raise ExecutorError if the build must end, for example because `written` more bytes have no room."""
+        leave_if_stopping()
+        if (now := time.monotonic()) > self._look_at:
+            self._look_at = now + WATCH_S
+            self._over(self._written + written)
+            self._demand_more()
 
     def config(self, image: str) -> Mapping[str, Any]:
         """Return what containers of an image begin with."""
@@ -104,42 +142,53 @@ class Workbench:
             plain = self._without_triggers(image) if self.config(image).get("OnBuild") else image
             return self._built([f"FROM {plain}", label], cached=False)
 
-        return self._remembered([image], copy)[0]
+        return self.remembered([image], copy)[0]
 
-    def with_lines(self, image: str, lines: Sequence[str], arguments: Mapping[str, str]) -> str:
+    def with_lines(self, image: str, lines: Sequence[str]) -> str:
         """Let the engine carry out instructions that run nothing; return the new image."""
         if not lines:
             return image
-        used = rules.names_in(lines) & arguments.keys()
-        declared = [f"ARG {name}={rules.quoted(arguments[name])}" for name in sorted(used)]
-        return self._built([f"FROM {image}", *declared, *lines], cached=not self._build.get("no_cache"))
+        return self._built([f"FROM {image}", *lines], cached=not self._build.get("no_cache"))
 
-    def ran(self, image: str, command: Sequence[str], *, offline: bool) -> str:
-        """Run a command in a container of the image; return the image with what it has changed."""
-        network = NO_NETWORK if offline else self._network()
+    def with_layer(self, image: str, layer: Layer) -> str:
+        """Return the image with the entries of a layer, which keep their owners and modes.
 
-        def run() -> str:
-            container = self._created(self._document(image, command, network))
-            try:
-                self._follow(container)
-                return self._committed(container, self.config(image))
-            finally:
-                self._remove(container)
+        The builder unpacks them, and not a container, in which the volumes of the image would swallow some.
+        """
+        if not layer.size:
+            return image
 
-        parts = [image, command, network == NO_NETWORK, self._build.get("extra_hosts")]
-        made, known = self._remembered(parts, run)
-        if known:
-            self._log.write("unchanged since an earlier build\n")
-        return made
+        def add() -> str:
+            lines = f"FROM {image}\nADD {ADDED} /\n".encode()
+            files = {WRITTEN: (len(lines), [lines]), ADDED: (layer.size + len(END), layer.chunks())}
+            return self._asked_to_build(enclosed(files), cached=False)
+
+        self._written += layer.size
+        return self.remembered([image, layer.digest], add)[0]
+
+    @contextmanager
+    def ran(self, image: str, command: Sequence[str], extras: Extras, *, offline: bool) -> Iterator[Done]:
+        """Run a command in a container of the image, and give the result. Its volumes exist until the block ends."""
+        document = self._document(image, command, NO_NETWORK if offline else self._network())
+        document["HostConfig"] |= {"Mounts": list(extras.binds), "Tmpfs": dict(extras.tmpfs)}
+        container = self._created(document)
+        try:
+            mounted = self._follow(container, extras).get("Mounts") or ()
+            volumes = {one["Destination"]: one["Name"] for one in mounted if one.get("Type") == "volume"}
+            yield Done(self._committed(container, self.config(image)), volumes)
+        finally:
+            self._remove(container)
 
     def _built(self, text: Sequence[str], *, cached: bool) -> str:
         """Give the engine the lines of a Dockerfile with one stage, and return its image."""
         # The steps do not see the files that .dockerignore names.
         own = {WRITTEN: "\n".join(text).encode() + b"\n", IGNORED: f"{WRITTEN}\n{IGNORED}\n".encode()}
+        return self._asked_to_build(_sent(self._context.archive(own, rules.sources_of(text))), cached=cached)
+
+    def _asked_to_build(self, archive: Iterator[bytes], *, cached: bool) -> str:
         params = {"version": "1", "dockerfile": WRITTEN, "rm": "1", "forcerm": "1", "networkmode": NO_NETWORK}
         if not cached:
             params["nocache"] = "1"
-        archive = _sent(self._context.archive(own, rules.sources_of(text)))
         made = ""
         steps: list[str] = []
         try:
@@ -163,7 +212,7 @@ class Workbench:
         finally:
             self._remove(container)
 
-    def _remembered(self, parts: Sequence[object], make: Callable[[], str]) -> tuple[str, bool]:
+    def remembered(self, parts: Sequence[object], make: Callable[[], str]) -> tuple[str, bool]:
         """Return the image that `make` gives, and whether an earlier build of the owner made it of the same `parts`."""
         key = json.dumps([self._request.node_did, self._request.owner_did, *parts])
         place = self._home / KNOWN / hashlib.sha256(key.encode()).hexdigest()
@@ -199,7 +248,8 @@ class Workbench:
         """Return the engine's document of the container: like that of the allocation, but without what it offers."""
         params = {key: value for key, value in self._request.params.items() if key in ALSO}
         params |= {key: self._build[key] for key in ("extra_hosts", "shm_size") if key in self._build}
-        params |= {"image": image, "network_mode": network if network == HOST else ""}
+        # The engine's init program would leave an empty file in the image, at the place where it is mounted.
+        params |= {"image": image, "init": False, "network_mode": network if network == HOST else ""}
         bare = replace(self._request, params=params, ports=(), mounts=(), copies=(), gpus=(), dns_name="")
         surroundings = provision.Surroundings(
             network=network,
@@ -234,28 +284,32 @@ class Workbench:
             Cause.START_FAILED, "the engine keeps an old container of this build", transient=True
         )
 
-    def _follow(self, container: str) -> None:
-        """Start the container, write its output to the log, and wait for its end."""
+    def _follow(self, container: str, extras: Extras) -> Mapping[str, Any]:
+        """Start the container, write its output to the log, and return the engine's document of it after its end."""
         with self._engine.errors("starting a command of the build"):
             self._engine.client().start(container)
-        with _Watch(self._engine, container) as watch:
-            for batch in logs.read(
+        hidden = Covers(tuple((part, MASK) for value in extras.secrets for part, _ in stand_ins(value, b"")))
+        with Watch(self._engine, container, extras.grown) as watch:
+            output = logs.read(
                 self._engine,
                 container,
                 LogQuery(follow=True),
                 lambda: self._over(self._written + watch.written),
-            ):
+            )
+            for batch in hidden.hide(output):
                 self._log.write(b"".join(payload for _, _, payload in batch))
         self._demand_more()
         with self._engine.errors("looking for the end of a command"):
-            while (state := self._engine.client().inspect_container(container)["State"]).get("Running"):
+            while (found := self._engine.client().inspect_container(container))["State"].get("Running"):
                 time.sleep(0.02)
+        state = found["State"]
         self._written += watch.written
         if state.get("OOMKilled"):
             most = max(self._request.ram_limit_bytes, self._request.ram_bytes) >> 20
             raise _failed(f"a command needs more memory than the {most} MiB that the allocation may use")
         if code := int(state.get("ExitCode") or 0):
             raise _failed(f"a command ended with code {code}")
+        return dict(found)
 
     def _over(self, written: int = 0) -> bool:
         """Say whether the build must end now, and remember why. This also proves that it is alive."""
@@ -319,35 +373,6 @@ def forget_unused(home: Path) -> None:
         with suppress(FileNotFoundError):
             if place.stat().st_mtime < before:
                 place.unlink()
-
-
-class _Watch:
-    """Measures what a container writes, in a thread of its own: the engine reads the whole layer for it."""
-
-    def __init__(self, engine: Engine, container: str) -> None:
-        self.written = 0
-        self._engine, self._container = engine, container
-        self._ended = threading.Event()
-
-    def __enter__(self) -> _Watch:
-        threading.Thread(target=self._run, name="docker-build", daemon=True).start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._ended.set()
-
-    def _run(self) -> None:
-        pause_s = WATCH_S
-        while not self._ended.wait(pause_s):
-            began = time.monotonic()
-            with suppress(DockerException, ExecutorError, requests.RequestException):
-                found = self._engine.fetch(
-                    f"/containers/{self._container}/json",
-                    params={"size": "1"},
-                    timeout_s=NUMBERS.docker_timeout_s,
-                )
-                self.written = int(found.get("SizeRw") or 0)
-            pause_s = max(WATCH_S, 10 * (time.monotonic() - began))
 
 
 def _failed(why: str) -> ExecutorError:

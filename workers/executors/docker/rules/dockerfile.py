@@ -11,12 +11,15 @@ import json
 import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from typing import Final
 
 from deployments.ensemble import limits
+from deployments.ensemble.names import VARIABLE
+from workers.executors.docker.rules.instructions.words import BadWord, Expansion, literal, words_of
 
 SCRATCH: Final = "scratch"
 KNOWN: Final = frozenset(
@@ -28,24 +31,16 @@ KNOWN: Final = frozenset(
 )
 SHELL: Final = ("/bin/sh", "-c")
 SHOWN_MAX: Final = 200
-_BUILDKIT: Final = "only BuildKit has this, which cannot limit what a step uses"
-# Options without an effect on the image.
-_DROPPED: Final = re.compile(r"network=default|security=sandbox|link(?:=(?:true|false))?")
-_HINTS: Final = {"chmod": "give the file this mode in the folder, which keeps it"}
-_NO_SECRETS: Final = "a build gets no secrets and no keys"
+# The command finds here a script that begins with #!.
+SCRIPTS: Final = "/dev/pipes"
+PATH_MAX: Final = 4096
 _GOES_ON: Final = re.compile(r"(?:(?<=[^\\])|^)\\[ \t]*$")
 _WINDOWS: Final = re.compile(r"\s*#\s*escape\s*=\s*`", re.IGNORECASE)
 _FLAG: Final = re.compile(r"--((?:[^\s\"']|\"[^\"\s]*\"|'[^'\s]*')*)\s*")
 _FROM: Final = re.compile(r"(\S+)(?:\s+(?i:as)\s+(\S+))?\s*")
-_VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::([-+])([^{}]*))?\})", re.ASCII)
-# Behind this, lines without an instruction follow.
-_HERE: Final = re.compile(r"(?:^|[\s=:?+-])\d*<<(?!<)\S")
-_SCRIPT: Final = re.compile(r"(?<!<)<<(-?)([\"']?)(\w+)\2", re.ASCII)
-_OTHER: Final = re.compile(r"(?:^|[=,])from=([^,]*)")
-_ELSEWHERE: Final = re.compile(r"(?:https?|git|ssh)://|git@", re.IGNORECASE)
-
-# Returns the id of the stage or of the image with this name.
-Resolve = Callable[[str], str]
+_HERE: Final = re.compile(r"\d*<<(-?)\s*\\?([\"']?)([^\s\"'<>|;&()\\]+)\2")
+_OTHER: Final = re.compile(r"(?:^|[=,])(?i:from)=([^,]*)")
+_SWITCHES: Final = dict.fromkeys(("", "1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
 
 
 class Unbuildable(Exception):
@@ -53,13 +48,28 @@ class Unbuildable(Exception):
 
 
 @dataclass(frozen=True, slots=True)
+class Document:
+    """A here-document: the lines below an instruction, up to the one with its `name`. `word` announces it (<<EOF)."""
+
+    word: str
+    name: str
+    written: str
+    expands: bool
+
+    @property
+    def content(self) -> str:
+        """The text, after `<<-` without the tabs at the beginning of its lines."""
+        return re.sub(r"(?m)^\t+", "", self.written) if "<<-" in self.word else self.written
+
+
+@dataclass(frozen=True, slots=True)
 class Step:
-    """One instruction. `script` is the text of a command that continues on the lines below it."""
+    """One instruction."""
 
     line: int
     word: str
     rest: str
-    script: str | None = None
+    documents: tuple[Document, ...] = ()
 
     @property
     def shown(self) -> str:
@@ -85,7 +95,8 @@ class Stage:
 
 def steps_of(text: str) -> Iterator[Step]:
     """Yield the instructions of a Dockerfile; raise Unbuildable for a word that is none."""
-    rows = [row.removesuffix("\r") for row in text.removeprefix("\ufeff").split("\n")]
+    written = text.removeprefix("\ufeff").split("\n")
+    rows = [row.removesuffix("\r") for row in written]
     if _WINDOWS.match(rows[0]):
         raise Unbuildable("line 1: only images for Windows need another escape character")
     at = 0
@@ -105,9 +116,9 @@ def steps_of(text: str) -> Iterator[Step]:
         if step.word not in KNOWN:
             near = get_close_matches(step.word, KNOWN, n=1)
             raise step.fault("this is no instruction", f"did you mean {near[0]}?" if near else "")
-        if step.word in ("RUN", "COPY", "ADD", "ONBUILD") and _HERE.search(step.rest):
-            body, at = _script(step, rows, at)
-            step = Step(line, step.word, step.rest, body)
+        if step.word in ("RUN", "COPY", "ADD", "ONBUILD") and "<<" in rest and listed(rest) is None:
+            documents, at = _documents(step, written, at)
+            step = replace(step, documents=documents)
         yield step
 
 
@@ -117,26 +128,24 @@ def _parted(whole: str) -> tuple[str, str]:
     return word, rest.strip()
 
 
-def _script(step: Step, rows: Sequence[str], at: int) -> tuple[str, int]:
-    """Return the text of a command with the lines below it (`RUN <<EOF`), and the number of the line after them."""
-    command = flags_of(step)[1]
-    ends = list(_SCRIPT.finditer(command))
-    if step.word != "RUN" or not ends:
-        raise step.fault(f"<<: {_BUILDKIT}", "put the lines into a file of the folder")
-    begun = at
-    for found in ends:
-        tabs, name = "\t" if found[1] else "", found[3]
-        while at < len(rows) and rows[at].lstrip(tabs) != name:
+def _documents(step: Step, rows: Sequence[str], at: int) -> tuple[tuple[Document, ...], int]:
+    """Return the here-documents of an instruction, and the number of the line after them."""
+    documents = []
+    words = words_of(step.rest)
+    sums = "$((" in step.rest
+    for word, following in zip(words, [*words[1:], ""], strict=True):
+        found = _HERE.match(word if sums or not word.endswith(("<<", "<<-")) else f"{word} {following}")
+        if found is None or (sums and not found[3][0].isalpha()):
+            continue
+        begun, tabs, name = at, "\t" if found[1] else "", found[3]
+        while at < len(rows) and rows[at].removesuffix("\r").lstrip(tabs) != name:
             at += 1
         if at == len(rows):
-            raise step.fault(f"no line {name} ends it")
+            raise step.fault(f"no line {name[:60]} ends it")
+        text = "".join(f"{row}\n" for row in rows[begun:at])
+        documents.append(Document(found[0], name, text, expands=not found[2]))
         at += 1
-    if found[0] != command:
-        return "\n".join([command, *rows[begun:at]]), at  # the shell reads them in the same way
-    body = "\n".join(row.lstrip(tabs) for row in rows[begun : at - 1])
-    if body.startswith("#!"):
-        raise step.fault(f"#!: {_BUILDKIT}", "put the script into a file of the folder, and run that")
-    return body, at
+    return tuple(documents), at
 
 
 def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
@@ -150,13 +159,15 @@ def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
         if step.word == "FROM":
             if len(stages) == limits.DOCKERFILE_STAGES.most:
                 raise step.fault(limits.DOCKERFILE_STAGES.exceeded)
-            stages.append(_opened(step, stages, known))
+            with expanding(step, known) as expansion:
+                stages.append(_opened(step, stages, expansion))
         elif stages:
             stages[-1].steps.append(step)
         elif step.word == "ARG":
-            for name, value in arguments_of(step):
-                if value is not None:
-                    known.setdefault(name, filled(value, known))
+            with expanding(step, known) as expansion:
+                for name, value in arguments_of(step):
+                    if value is not None and name not in known:
+                        known[name] = expansion.word(value)
         else:
             raise step.fault("the first instruction is FROM")
     if not stages:
@@ -164,18 +175,18 @@ def stages_of(text: str, known: dict[str, str]) -> list[Stage]:
     return stages
 
 
-def _opened(step: Step, stages: Sequence[Stage], known: Mapping[str, str]) -> Stage:
+def _opened(step: Step, stages: Sequence[Stage], expansion: Expansion) -> Stage:
     flags, rest = flags_of(step)
     platform = ""
     for flag in flags:
         name, _, value = flag.partition("=")
         if name != "platform":
             raise step.fault(f"there is no option --{name[:40]}")
-        platform = filled(value, known)
+        platform = expansion.word(value)
     found = _FROM.fullmatch(rest)
     if found is None:
         raise step.fault("this is not `FROM image AS name`")
-    image = filled(found[1].strip("\"'"), known)
+    image = expansion.word(found[1])
     if not image or "$" in image:
         raise step.fault(f"{found[1][:60]} is no name of an image", "set its arguments in `args`")
     earlier = numbered(stages, image, names=True)
@@ -212,26 +223,13 @@ def needed(stages: Sequence[Stage], target: str) -> list[Stage]:
     return [stages[number] for number in sorted(found)]
 
 
-def line_of(step: Step, resolve: Resolve) -> str:
-    """Return any instruction but RUN and ARG as the line for the engine."""
+def line_of(step: Step) -> str:
+    """Return the line for the engine of an instruction that it reads itself, because it has no variables."""
     if step.word == "FROM":
         raise step.fault("an image cannot ask for another one (ONBUILD)")
-    flags, rest = flags_of(step) if step.word in ("COPY", "ADD") else ([], step.rest)
-    kept = []
-    for flag in flags:
-        name, _, said = flag.partition("=")
-        if name == "from" and step.word == "COPY":
-            kept.append(f"--from={_source(step, said, resolve)}")
-        elif name == "chown":
-            # The engine takes bytes of some other letters for spaces, and what follows them for further options.
-            if not said.isascii():
-                raise step.fault("--chown takes only ASCII", "name the user and the group by their numbers")
-            kept.append(f"--{flag}")
-        elif not _DROPPED.fullmatch(flag):
-            raise step.fault(f"--{name[:40]}: {_BUILDKIT}", _HINTS.get(name, ""))
-    if step.word == "ADD":
-        rest = _own_files(step, rest)
-    line = " ".join([step.word, *kept, rest]).rstrip()
+    if step.documents:
+        raise step.fault("the engine stores only one line for it", "put the lines into a file of the folder")
+    line = f"{step.word} {step.rest}".rstrip()
     end = len(line)
     # After one backslash, the engine would take the next line for the rest of this one.
     while line[end - 1] == "\\" and line[end - 2] != "\\":
@@ -249,7 +247,7 @@ def sources_of(lines: Sequence[str]) -> list[str]:
         flags, rest = flags_of(Step(0, word, rest))
         if word not in ("COPY", "ADD") or any(flag.startswith("from=") for flag in flags):
             continue
-        for source in (_listed(rest) or rest.split())[:-1]:
+        for source in (listed(rest) or rest.split())[:-1]:
             # The files of a pattern or a variable lie in the folder before it.
             plain, special, _ = re.split(r"([*?\[$\"'\\]|$)", source, maxsplit=1)
             path = posixpath.normpath(f"/{plain if not special else posixpath.dirname(plain)}").strip("/")
@@ -257,39 +255,33 @@ def sources_of(lines: Sequence[str]) -> list[str]:
     return found
 
 
-def mounted(step: Step, resolve: Resolve) -> Iterator[str]:
-    """Yield a line with COPY for each file and folder that a RUN mounts. Caches are left out."""
-    for flag in flags_of(step)[0]:
-        name, _, said = flag.partition("=")
-        if name != "mount":
-            if not _DROPPED.fullmatch(flag) and flag != "network=none":
-                raise step.fault(f"--{name[:40]}: {_BUILDKIT}")
-            continue
-        options = dict(one.partition("=")[::2] for one in said.split(","))
-        kind = options.get("type", "bind")
-        if kind in ("cache", "tmpfs"):
-            continue
-        target = next((options[key] for key in ("target", "dst", "destination") if options.get(key)), "")
-        if kind != "bind" or not target:
-            raise step.fault(
-                f"--mount: {_NO_SECRETS}" if target or kind != "bind" else "--mount needs a target"
-            )
-        source = options.get("source") or options.get("src") or "."
-        other = f"--from={_source(step, options['from'], resolve)} " if options.get("from") else ""
-        yield f"COPY {other}{json.dumps([source, target], ensure_ascii=False)}"
+def script_of(step: Step) -> Document | None:
+    """Return the here-document of a RUN that is a program of its own, because it begins with #!."""
+    first = next(iter(step.documents), None)
+    return first if first and first.word == flags_of(step)[1] and first.content.startswith("#!") else None
 
 
 def command_of(step: Step, shell: Sequence[str], arguments: Mapping[str, str]) -> list[str]:
     """Return the command line of a RUN. The `arguments` are variables of this command alone."""
-    rest = flags_of(step)[1]
-    exports = "".join(f"export {name}={shlex.quote(value)}; " for name, value in sorted(arguments.items()))
-    # A shell has a command [, too.
-    if step.script is None and (words := _listed(rest)):
+    text, exports = flags_of(step)[1], exported(arguments)
+    if script := script_of(step):
+        text = shlex.quote(f"{SCRIPTS}/{posixpath.basename(script.name)}")
+    elif step.documents and step.documents[0].word == text:
+        text = step.documents[0].content.replace("\r\n", "\n")
+    elif step.documents:  # the shell reads them in the same way
+        text += "".join(f"\n{one.written}{one.name}" for one in step.documents).replace("\r\n", "\n")
+    elif words := listed(text):  # a shell has a command [, too
         return [*SHELL, f'{exports}exec "$@"', "sh", *words] if exports else words
-    return [*shell, exports + (rest if step.script is None else step.script)]
+    return [*shell, exports + text]
 
 
-def _listed(rest: str) -> list[str] | None:
+def exported(variables: Mapping[str, str]) -> str:
+    """Return the commands with which a shell sets variables. It knows only those with ordinary names."""
+    known = sorted(name for name in variables if VARIABLE.fullmatch(name))
+    return "".join(f"export {name}={shlex.quote(variables[name])}; " for name in known)
+
+
+def listed(rest: str) -> list[str] | None:
     """Return the words of a JSON list; None for anything else."""
     try:
         found = json.loads(rest)
@@ -299,25 +291,25 @@ def _listed(rest: str) -> list[str] | None:
 
 
 def arguments_of(step: Step) -> list[tuple[str, str | None]]:
-    """Return the names behind ARG with their defaults."""
-    try:
-        words = limits.shell_words(step.rest)
-    except ValueError as fault:
-        raise step.fault(
-            str(fault) if len(step.rest) > limits.COMMAND.most else "a quote is not closed"
-        ) from None
-    parts = [word.partition("=") for word in words]
+    """Return the names behind ARG with their defaults, which are still to be expanded."""
+    parts = [word.partition("=") for word in words_of(step.rest)]
     return [(name, value if equals else None) for name, equals, value in parts]
 
 
-def quoted(text: str) -> str:
-    """Return a value for ARG or LABEL."""
-    return '"' + re.sub(r'(["\\$])', r"\\\1", text).replace("\n", " ") + '"'
+def pairs_of(step: Step, expansion: Expansion) -> dict[str, str]:
+    """Return the names and values behind ENV or LABEL."""
+    words = words_of(step.rest)
+    if len(words) > 1 and "=" not in words[0]:  # the older form: a name, and all the rest
+        return {expansion.word(words[0]): expansion.word(step.rest[len(words[0]) :].strip())}
+    parts = [word.partition("=") for word in words]
+    if not parts or not all(name and equals for name, equals, _ in parts):
+        raise step.fault("this is not NAME=VALUE", "put a value with spaces in quotes")
+    return {expansion.word(name): expansion.word(value) for name, _, value in parts}
 
 
-def names_in(lines: Sequence[str]) -> set[str]:
-    """Return the names of the variables that lines use."""
-    return {name for line in lines for name in re.findall(r"\$\{?(\w+)", line)}
+def line_with(word: str, pairs: Mapping[str, str]) -> str:
+    """Return the line ENV or LABEL for the engine."""
+    return " ".join([word, *(f"{literal(name)}={literal(value)}" for name, value in pairs.items())])
 
 
 def platform_arguments(prefix: str, platform: str) -> dict[str, str]:
@@ -332,22 +324,29 @@ def platform_arguments(prefix: str, platform: str) -> dict[str, str]:
     }
 
 
-def filled(text: str, known: Mapping[str, str]) -> str:
-    """Return a text with the values of its variables. Those without a value are empty."""
+@contextmanager
+def expanding(step: Step, variables: Mapping[str, str]) -> Iterator[Expansion]:
+    """Give the expansion for the words of an instruction. A word that cannot be read raises Unbuildable."""
+    try:
+        yield Expansion(variables)
+    except BadWord as fault:
+        raise step.fault(str(fault)) from None
 
-    inserted = 0
 
-    def value(found: re.Match[str]) -> str:
-        nonlocal inserted
-        given = known.get(found[1] or found[2], "")
-        inserted += len(given)
-        if inserted > limits.INSERTED.most:
-            raise Unbuildable(f"{text[:60]}: {limits.INSERTED.exceeded}")
-        if found[3] == "+":
-            return found[4] if given else ""
-        return given or found[4] or ""
+@contextmanager
+def blaming(step: Step) -> Iterator[None]:
+    """Add the line and the instruction to an Unbuildable that the block raises."""
+    try:
+        yield
+    except Unbuildable as fault:
+        raise step.fault(str(fault)) from None
 
-    return _VARIABLE.sub(value, text)
+
+def place_of(path: str, folder: str = "/") -> str:
+    """Return the absolute path of a `path` that may be relative to a folder."""
+    if len(path) + len(folder) > PATH_MAX or "\0" in path:
+        raise BadWord(f"a path has at most {PATH_MAX} characters, and no null byte")
+    return posixpath.normpath("/" + posixpath.join(folder, path).lstrip("/"))
 
 
 def flags_of(step: Step) -> tuple[list[str], str]:
@@ -364,22 +363,15 @@ def flags_of(step: Step) -> tuple[list[str], str]:
     return flags, rest
 
 
-def _source(step: Step, said: str, resolve: Resolve) -> str:
-    if not said or "$" in said:
+def source_named(step: Step, name: str) -> str:
+    """Return the value of an option `from`."""
+    if not name or "$" in name:
         raise step.fault("--from takes the name of a stage or of an image, and no variable")
-    return resolve(said)
+    return name
 
 
-def _own_files(step: Step, rest: str) -> str:
-    """Return the sources and the destination of ADD, so that each source lies in the folder."""
-    listed = rest.startswith("[")
-    words = _listed(rest) if listed else rest.split()
-    if words is None:
-        raise step.fault("this is no list of words", 'such as ["a", "b"], with double quotes')
-    for word in words[:-1]:
-        if _ELSEWHERE.match(word.strip("\"'")):
-            hint = "download it with RUN, for example with wget or curl"
-            raise step.fault("the engine downloads nothing for a build", hint)
-    # A variable could still become an address, but none that begins like this.
-    local = [f"./{word}" for word in words[:-1]] + words[-1:]
-    return json.dumps(local, ensure_ascii=False) if listed else " ".join(local)
+def switch(step: Step, option: str, value: str) -> bool:
+    """Return whether an option is switched on. Its name alone switches it on."""
+    if value.lower() not in _SWITCHES:
+        raise step.fault(f"{option} is true or false, not {value[:40]!r}")
+    return _SWITCHES[value.lower()]

@@ -1,0 +1,1 @@
+"""Reads the words and options of single instructions of a Dockerfile as BuildKit does."""
