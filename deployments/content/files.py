@@ -70,7 +70,12 @@ def files_changed(owner: Identity, before: str, after: str, dockerfile: str | No
 
 def _differing(owner: Identity, before: str, after: str, dockerfile: str | None) -> Iterator[Entry]:
     lists = (_entries(owner, digest, dockerfile) for digest in (before, after))
-    return (entry for old, new in side_by_side(*lists) if old != new and (entry := new or old))
+    return (entry for old, new in side_by_side(*lists) if _differ(old, new) and (entry := new or old))
+
+
+def _differ(old: Entry | None, new: Entry | None) -> bool:
+    """Say whether two entries differ. A bundle of an earlier release has no owners, which alone is no change."""
+    return old != new or bool(old and new and old.owner and new.owner and old.owner != new.owner)
 
 
 def _entries(owner: Identity, digest: str, dockerfile: str | None) -> Iterator[Entry]:

@@ -166,7 +166,8 @@ class VolumeSpec:
     """A folder or remote volume mounted at `mount_destination`. `formerly` lists earlier names of the volume.
 
     With `create` the node makes a folder of the host that does not exist. `unnamed` is in no ensemble: a node adds
-    such volumes to an allocation when it starts it.
+    such volumes to an allocation when it starts it. `stands_for` names the relative folder of a compose file. Such a
+    volume never gets the image's files, and the node makes its `subpath`.
     """
 
     type: str
@@ -181,6 +182,9 @@ class VolumeSpec:
     formerly: tuple[str, ...] = ()
     create: bool = False
     unnamed: bool = False
+    subpath: str = ""
+    nocopy: bool = False
+    stands_for: str = ""
 
     @property
     def folder(self) -> str:

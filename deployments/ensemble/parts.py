@@ -91,6 +91,7 @@ def _before_0_3(spec: AllocationSpec) -> AllocationSpec:
     params = {key: value for key, value in spec.execution.params.items() if key not in KEEPING}
     if files := params.get(FILES):  # they get no times there
         params[FILES] = [{key: value for key, value in file.items() if key != MODIFIED} for file in files]
+    spec = replace(spec, volumes=tuple(replace(one, stands_for="") for one in spec.volumes))
     return replace(spec.with_params(params), copy_of="", update=None, rollback=None, revision="", wait_for={})
 
 

@@ -118,4 +118,5 @@ def _variable(item: str, values: Mapping[str, bytes]) -> tuple[str, str]:
 
 def _file(file: Mapping[str, Any], values: Mapping[str, bytes]) -> dict[str, Any]:
     data = base64.b64encode(values[str(file[MEMBER])]).decode()
-    return {"path": file["path"], "base64": data, "mode": file.get("mode") or FILE_MODE}
+    owner = {key: file[key] for key in ("uid", "gid") if key in file}
+    return {"path": file["path"], "base64": data, "mode": file.get("mode") or FILE_MODE, **owner}

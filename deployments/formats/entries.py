@@ -7,7 +7,7 @@
 
 Small files share a chunk: `in` has its name, and where the file begins in it. Names are bytes. A byte that is not UTF-8
 is written as a lone surrogate, as Python does. A single file has one entry. An entry may say when it was `modified`, in
-seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that.
+seconds since 1970, such as "1700000000.25"; releases before 0.3.0 ignore that, and its `owner`, [uid, gid].
 
 No link leads out of the folder. Only an image may need such a link, so a folder of a build lists them apart, as
 `"links": {"site": "/etc/available/site"}`. Nothing but a build reads this member, and earlier releases ignore it.
@@ -32,6 +32,7 @@ ROOT: Final = b"."
 BUNDLE_CHUNK_BYTES: Final = 524_288
 NAME_MAX, PATH_MAX = 255, 3_000
 MODE_MAX: Final = 0o777
+ID_MAX: Final = (1 << 31) - 1  # the highest uid or gid that the engine takes
 SIZE_MAX: Final = 1 << 50
 # Files up to this size may share a chunk.
 SMALL_BYTES: Final = BUNDLE_CHUNK_BYTES // 4
@@ -53,7 +54,8 @@ class Entry:
 
     `within`: the shared chunk that holds a small file, and where it begins. It says nothing about the file itself.
     `modified`: its time as `TIME` has it; empty if it gets the time of its arrival.
-    Entries that differ only in these two are equal.
+    `owner`: its uid and gid; None if the node chooses them.
+    Entries that differ only in these three are equal.
     `links`: the names and targets of the links in a folder that lead out; see `with_links`.
     """
 
@@ -66,6 +68,7 @@ class Entry:
     within: tuple[str, int] | None = field(default=None, compare=False)
     modified: str = field(default="", compare=False)
     links: tuple[tuple[bytes, bytes], ...] = ()
+    owner: tuple[int, int] | None = field(default=None, compare=False)
 
     @property
     def steps(self) -> tuple[bytes, ...]:
@@ -87,6 +90,8 @@ class Entry:
         if self.links:
             pairs = ",".join(f"{quoted(text_of(name))}:{quoted(text_of(to))}" for name, to in self.links)
             found += f',"links":{{{pairs}}}'
+        if self.owner:
+            found += f',"owner":[{self.owner[0]},{self.owner[1]}]'
         return f"{found}}}\n".encode()
 
     @classmethod
@@ -107,6 +112,7 @@ class Entry:
                 links=tuple(
                     (_bytes_of(name), _bytes_of(to)) for name, to in document.get("links", {}).items()
                 ),
+                owner=tuple(document["owner"]) if "owner" in document else None,
             )
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as fault:
             raise Unfit(f"no entry of a folder: {type(fault).__name__}: {fault}"[:200]) from None
@@ -124,6 +130,8 @@ class Entry:
             raise Unfit(f"{shown(self.path)} has no valid time")
         if not all(self.type == FOLDER and _is_name(name) and is_target(to) for name, to in self.links):
             raise Unfit(f"{shown(self.path)} has a link without a valid name or target")
+        if self.owner is not None and [_is_count(one, ID_MAX) for one in self.owner] != [True, True]:
+            raise Unfit(f"{shown(self.path)} has no valid owner")
         if self.type == LINK:
             if why := leaves(self.to, len(steps) - 1):
                 raise Unfit(f"the link {shown(self.path)} {why}")

@@ -115,7 +115,7 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
 def content_of(spec: AllocationSpec) -> dict[str, Any]:
     """Return the members that an instance cannot change, in one form for all ways to write them.
 
-    Times of files, earlier names of volumes and the login for the registry do not change what runs.
+    Times of files, other names of volumes and the login for the registry do not change what runs.
     """
     params = {key: value for key, value in spec.execution.params.items() if key != LOGIN}
     params |= {key: sorted(params[key], key=str) for key in UNORDERED if key in params}
@@ -126,7 +126,9 @@ def content_of(spec: AllocationSpec) -> dict[str, Any]:
         undated = ({key: value for key, value in file.items() if key != MODIFIED} for file in files)
         params[FILES] = sorted(undated, key=lambda file: str(file["path"]))
     volumes = sorted(spec.volumes, key=lambda volume: volume.mount_destination)
-    plain = replace(spec, revision="", volumes=tuple(replace(volume, formerly=()) for volume in volumes))
+    plain = replace(
+        spec, revision="", volumes=tuple(replace(volume, formerly=(), stands_for="") for volume in volumes)
+    )
     document = allocation_document(plain.with_params(params))
     return {key: value for key, value in document.items() if key not in IN_PLACE}
 

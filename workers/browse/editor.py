@@ -91,6 +91,10 @@ def _change(place: Place, asked: dict[str, Any], content: IO[bytes]) -> None:
         if place.kind in ("file", "folder"):
             with _closing(_opened(place)) as handle:
                 os.fchmod(handle, asked["mode"])
+    elif do == "chown":
+        if os.geteuid() == 0 and place.kind in ("file", "folder"):
+            with _closing(_opened(place)) as handle:
+                os.fchown(handle, *asked["user"])
     else:
         # It is whole before it gets its name.
         _remove(Place(folder, NEW, _status(folder, NEW)))

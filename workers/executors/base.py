@@ -85,6 +85,9 @@ class Mount:
     read_only: bool = False
     # A new volume: it begins with what the image has at `destination`, as with Docker's own volumes.
     new: bool = False
+    nocopy: bool = False  # it begins empty all the same
+    # The folder inside `source` that appears. A workload may have made it a link, so the executor has to confine it.
+    subpath: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +102,7 @@ class Inside:
 Unnamed = Callable[[Sequence[str]], tuple[Mount, ...]]
 # Yields a tar archive to unpack at `/`.
 Archive = Callable[[Inside], Iterator[bytes]]
+BEGINS = "/.dms/volume"
 
 
 class Context(Protocol):
@@ -156,6 +160,8 @@ class ExecutionRequest:
     resumes: bool = True
     # Files to put into the execution before it starts, by their place in it.
     copies: tuple[tuple[str, Archive], ...] = ()
+    # The first files of new volumes, by their folders. Each archive puts them at `BEGINS`.
+    beginnings: tuple[tuple[Path, Archive], ...] = ()
     # Each brings the files of a volume up to date before it starts, given its user (uid, gid).
     merges: tuple[Callable[[tuple[int, int]], None], ...] = ()
     # The folder from which its image is built.

@@ -59,6 +59,10 @@ class Editing:
         """Give a file or folder the mode of the entry."""
         self._ask("chmod", entry.path, mode=entry.mode)
 
+    def chown(self, path: bytes, user: User) -> None:
+        """Give a file or folder to a user."""
+        self._ask("chown", path, user=user)
+
     def remove(self, path: bytes) -> None:
         """Remove a file or link, or a folder if it is empty."""
         self._ask("remove", path)

@@ -20,6 +20,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import dockerfile_of
 from deployments.ensemble.members.container import BUILD, BUNDLE, CHECKSUM, CONTEXT, FILES, URL, bundles_of
+from deployments.ensemble.members.volumes import folders_needed
 from deployments.formats.bundle import batches, sized_chunks
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.models import Allocation
@@ -28,6 +29,7 @@ from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount
 from workers.files.context import Folder
 from workers.files.downloads import downloaded
+from workers.files.merging import folder_made
 from workers.files.mounted import merge_due, merge_for
 from workers.files.sources import HostSource, OrchestratorSource, Source
 from workers.files.store import Absent, Store
@@ -44,8 +46,18 @@ Result = TypeVar("Result")
 def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
     """Return the request with the allocation's bundles and downloads. ExecutorError when they cannot be had."""
     request = _with_downloads(request)
-    if not bundles_of(request.params):
-        return request
+    if bundles_of(request.params):
+        request = _with_bundles(request, allocation)
+    volumes = {mount.destination: mount.source for mount in request.mounts}
+    folders = [
+        partial(folder_made, volumes[place], path, request.cancelled)
+        for place, path in folders_needed(allocation.workload.volumes)
+        if place in volumes
+    ]
+    return replace(request, merges=(*request.merges, *folders))
+
+
+def _with_bundles(request: ExecutionRequest, allocation: Allocation) -> ExecutionRequest:
     items = [item for item in request.params.get(FILES) or () if item.get(BUNDLE)]
     store = Store.of(settings.DMS_HOME.root, allocation.keeper)
     source = source_of(allocation)
@@ -61,7 +73,7 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
             store, digest, fetch, again=source is not None and digest not in copied, dockerfile=dockerfile
         )
         request = replace(request, context=folder)
-    mounts, copies, merges = list(request.mounts), [], []
+    mounts, copies, beginnings, merges = list(request.mounts), [], [], []
     for item in items:
         digest, place = str(item[BUNDLE]), str(item["path"])
         store = Store.having(settings.DMS_HOME.root, allocation.keeper, digest, request.node_did)
@@ -78,11 +90,17 @@ def with_files(request: ExecutionRequest, allocation: Allocation) -> ExecutionRe
             copies.append((place, partial(archive, store, digest, place, own=own)))
         elif volume.new:
             _obtained(request, store, digest, source, partial(store.verify, digest))
-            copies.append((place, partial(beginning, store, digest, volume)))
+            beginnings.append((volume.source, partial(beginning, store, digest, volume.source)))
         elif merge_due(allocation, volume.source, digest):
             _obtained(request, store, digest, source, partial(store.verify, digest))
             merges.append(partial(merge_for, allocation, volume.source, store, request.cancelled))
-    return replace(request, mounts=tuple(mounts), copies=tuple(copies), merges=tuple(merges))
+    return replace(
+        request,
+        mounts=tuple(mounts),
+        copies=tuple(copies),
+        beginnings=tuple(beginnings),
+        merges=tuple(merges),
+    )
 
 
 def _with_downloads(request: ExecutionRequest) -> ExecutionRequest:

@@ -9,13 +9,13 @@ import fcntl
 import os
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
-from itertools import count
+from itertools import accumulate, count
 from pathlib import Path
 from typing import Final
 
-from deployments.formats.entries import FILE, FOLDER, LINK, NAME_MAX, Entry, Unfit, shown, side_by_side
+from deployments.formats.entries import FILE, FOLDER, LINK, NAME_MAX, ROOT, Entry, Unfit, shown, side_by_side
 from workers.files.editing import Editing
 from workers.files.seeds import User, seed_note, seeds_of
 from workers.files.store import Store
@@ -63,6 +63,17 @@ def merge(
         seed_note(volume, store, digest, user)
 
 
+def folder_made(volume: Path, path: str, alive: Callable[[], object], user: User) -> None:
+    """Make a folder of a volume if it is missing, as the engine does for a folder of the machine."""
+    with suppress(OSError):
+        if (volume / path).is_dir():
+            return
+    with _locked(volume), closing(Editing(volume, alive)) as files:
+        for above in accumulate(path.encode().split(b"/"), posixpath.join):
+            if files.look(above) is None:
+                files.put(Entry(above, FOLDER, 0o755), user, ())
+
+
 @contextmanager
 def _locked(volume: Path) -> Iterator[None]:
     """Let the services of an owner merge one at a time: several may share a volume."""
@@ -80,13 +91,11 @@ def _changes(bases: Sequence[Iterable[Entry]], entries: Iterator[Entry]) -> Iter
     folders: list[Entry] = []
     for new, *had in side_by_side(entries, *(bases or [()])):
         entry = next(one for one in (new, *had) if one)
-        if not entry.steps:
-            continue  # the folder of the volume is the workload's own
-        if new is not None:
+        if new is not None and new.steps:
             del folders[len(new.steps) - 1 :]
-        if any(one != new for one in had):
+        if any(one != new or (new and one and new.owner not in (None, one.owner)) for one in had):
             yield Change(entry.path, had, new, tuple(folders))
-        if new is not None and new.type == FOLDER:
+        if new is not None and new.steps and new.type == FOLDER:
             folders.append(new)
 
 
@@ -101,16 +110,31 @@ class Merge:
     def run(self, changes: Sequence[Change]) -> None:
         """Remove what is gone, the deepest first, and then bring what is new."""
         for change in reversed(changes):
-            if change.new is None:
+            if change.new is None and change.path != ROOT:
                 self._remove(change)
         for change in changes:
-            if change.new is not None:
+            if change.new is None:
+                continue
+            if change.path != ROOT and any(one != change.new for one in change.had):
                 for folder in change.above:
                     if folder.path not in self._folders:
                         self._bring(Change(folder.path, [folder], folder, ()), folder, needed=True)
                 self._bring(change, change.new)
+            if change.new.owner is not None:
+                self._hand_over(change, change.new, change.new.owner)
         if self._conflicts > TOLD_MAX:
             self._tell(f"{self._conflicts - TOLD_MAX} more files that the service has written are kept")
+
+    def _hand_over(self, change: Change, new: Entry, owner: User) -> None:
+        """Bring a new owner, and a new mode of the volume's own folder, unless the service has set others."""
+        had = [entry for entry in change.had if entry]
+        if not had or not (found := self._files.look(new.path)):
+            return
+        there, present = found
+        if present != owner and present in (owner_of(entry, self._user) for entry in had):
+            self._files.chown(new.path, owner)
+        if new.path == ROOT and there.mode != new.mode and there.mode in (entry.mode for entry in had):
+            self._files.chmod(new)
 
     def _remove(self, change: Change) -> None:
         there, _ = self._files.look(change.path, change.had) or (None, None)
@@ -133,7 +157,8 @@ class Merge:
         if there is not None and not (change.is_untouched(there) and self._cleared(there, new)):
             self._set_aside(new.path)
         # A service that has taken its files over must still be able to write them.
-        kept = owner if there is not None and there.type == new.type and owner != (0, 0) else None
+        given = {(0, 0), *(entry.owner for entry in change.had if entry)}
+        kept = owner if there is not None and there.type == new.type and owner not in given else None
         self._files.put(new, kept or owner_of(new, self._user), self._store.content(new))
 
     def _cleared(self, there: Entry, new: Entry) -> bool:

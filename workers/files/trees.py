@@ -23,7 +23,7 @@ from deployments.formats.entries import (
     nanoseconds_of,
     text_of,
 )
-from workers.executors.base import Inside, Mount
+from workers.executors.base import BEGINS, Inside
 from workers.files.seeds import User, seed_note
 from workers.files.store import TREE, Store
 
@@ -58,10 +58,11 @@ def tree_of(store: Store, digest: str) -> Path:
                 path.symlink_to(text_of(entry.to))
             else:
                 _write(store, entry, path)
+                path.chmod(_given(path, entry))
             _date(path, entry)
         for path, entry in reversed(folders):
-            # The site must be able to delete it again.
-            path.chmod(readable(entry.mode) | 0o700)
+            # A site that is not root must be able to delete it again.
+            path.chmod(_given(path, entry) | (0o700 if os.geteuid() else 0))
             _date(path, entry)
         with suppress(OSError):  # another thread was quicker
             new.rename(place)
@@ -81,7 +82,7 @@ def archive(
 ) -> Iterator[bytes]:
     """Return a tar archive that puts the bundle, or some `entries` of it, at the absolute path `destination`.
 
-    The files belong to root. Those that only their owner may read belong to the container's user, and with `own` all.
+    The files belong to `owner_of`, and with `own` to the container's user.
     """
     return gathered(_entries(store, digest, destination, inside, entries, own=own))
 
@@ -106,14 +107,16 @@ def _entries(
 
 
 def owner_of(entry: Entry, user: User) -> User:
-    """Return root for what everybody may read, and else the user of the container."""
+    """Return the owner that an entry names. Without one: root for what everybody may read, and else the `user`."""
+    if entry.owner is not None:
+        return entry.owner
     return (0, 0) if entry.mode & 0o004 or entry.type == LINK else user
 
 
-def beginning(store: Store, digest: str, volume: Mount, inside: Inside) -> Iterator[bytes]:
+def beginning(store: Store, digest: str, volume: Path, inside: Inside) -> Iterator[bytes]:
     """Yield the archive for a new volume, and note which bundle the volume has."""
-    yield from archive(store, digest, volume.destination, inside)
-    seed_note(volume.source, store, digest, inside.user)
+    yield from archive(store, digest, BEGINS, inside)
+    seed_note(volume, store, digest, inside.user)
 
 
 def chunks_in(tree: Path, entries: Iterable[Entry], wanted: Callable[[str], bool]) -> Iterator[bytes]:
@@ -148,4 +151,12 @@ def _write(store: Store, entry: Entry, path: Path) -> None:
     with path.open("xb") as file:
         for data in store.content(entry):
             file.write(data)
-        os.fchmod(file.fileno(), readable(entry.mode))
+
+
+def _given(path: Path, entry: Entry) -> int:
+    """Give a file or folder to its owner, and return its mode. If the site cannot, everybody may read it."""
+    if entry.owner is not None:
+        with suppress(OSError):
+            os.chown(path, *entry.owner)
+            return entry.mode
+    return readable(entry.mode)

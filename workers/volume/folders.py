@@ -9,14 +9,15 @@ links.
 
 from __future__ import annotations
 
+import fcntl
 import math
 import os
 import posixpath
 import re
 import shutil
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -26,13 +27,14 @@ from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.rules.host_paths import means_engine
 from node.allowance.rules import DOCKER_SOCKET, HOST_PATHS, Way, covers, for_path
 from node.volume.people import folder_name
-from node.workers.stopping import leave_if_stopping
+from node.workers.stopping import leave_if_stopping, pause
 from workers.executors.base import Cause, ExecutorError, Mount
 from workers.volume.engine_socket import engine_socket, holds_socket
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 # The Dockerfile sets this variable.
 IN_CONTAINER = "DMS_IN_CONTAINER"
+TURN_PAUSE_S = 0.05
 
 
 def owner_folder(home: Path, owner_did: str) -> Path:
@@ -208,19 +210,53 @@ def _mount(
         source=folder,
         destination=_destination(destination),
         read_only=read_only,
-        new="/" not in source and (_is_empty(folder) or _unfilled(folder).exists()),
+        new="/" not in source and _is_new(folder),
+        nocopy=bool(volume.get("nocopy") or volume.get("stands_for")),
+        subpath=str(volume.get("subpath") or ""),
     )
 
 
+def _is_new(folder: Path) -> bool:
+    """Say whether a volume has yet to get its first files. One that had a bundle's may have been emptied on purpose."""
+    return (_is_empty(folder) and not seed_of(folder).exists()) or _unfilled(folder).exists()
+
+
 @contextmanager
-def filling(volumes: Iterable[Mount]) -> Iterator[None]:
-    """Let new volumes count as new until the block has put all their first files into them."""
-    marks = [_unfilled(mount.source) for mount in volumes if mount.new]
-    for mark in marks:
-        mark.touch()
-    yield
-    for mark in marks:
-        mark.unlink(missing_ok=True)
+def filling(volumes: Iterable[Mount], alive: Callable[[], object] = lambda: None) -> Iterator[set[Path]]:
+    """Give the folders of the volumes that are still new. They count as new until the block has filled them all.
+
+    Services that share a volume take turns, so that none overwrites what another one has written since its start.
+    """
+    with ExitStack() as turns:
+        folders = sorted({mount.source for mount in volumes if mount.new})
+        for folder in folders:
+            turns.enter_context(_turn(folder.with_name(f".filling-{folder.name}"), alive))
+        new = set(filter(_is_new, folders))
+        for folder in new:
+            _unfilled(folder).touch()
+        yield new
+        for folder in new:
+            _unfilled(folder).unlink(missing_ok=True)
+
+
+@contextmanager
+def _turn(lock: Path, alive: Callable[[], object]) -> Iterator[None]:
+    """Hold a lock whose file goes with it. `alive` is called while another start holds it."""
+    while True:
+        with lock.open("a") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                is_ours = os.path.samestat(os.fstat(file.fileno()), lock.stat())
+            except (BlockingIOError, FileNotFoundError):
+                is_ours = False
+            if is_ours:
+                try:
+                    yield
+                finally:
+                    lock.unlink()
+                return
+        alive()
+        pause(TURN_PAUSE_S)
 
 
 def _unfilled(volume: Path) -> Path:

@@ -20,15 +20,8 @@ from deployments.ensemble.members.machine import KVM, UEFI
 from deployments.ensemble.members.networks import IN_NETWORKS
 from deployments.ensemble.members.starting import MEMBERS as STARTING
 from deployments.ensemble.members.surroundings import PLATFORM
-from deployments.ensemble.model import (
-    IMAGE,
-    KEEP,
-    LIMIT,
-    AllocationSpec,
-    Ensemble,
-    NodeSpec,
-    ResourceSpec,
-)
+from deployments.ensemble.members.volumes import needs_mount_options
+from deployments.ensemble.model import IMAGE, KEEP, LIMIT, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
 from deployments.ensemble.secrets import secrets_of
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
@@ -60,6 +53,8 @@ RESULTS = "results"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
 WAIT_FOR = "wait_for"
+# `subpath` and `nocopy`, owners of files, and a read-only volume that begins with a bundle.
+MOUNT_OPTIONS = "mount_options"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
 # allowances, so that a site of an earlier release refuses them.
 LATER_FEATURES: Final = MappingProxyType(
@@ -86,6 +81,7 @@ LATER_FEATURES: Final = MappingProxyType(
     | {BUILD_SECRETS: "0.3.0"}
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
     | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
+    | {MOUNT_OPTIONS: "0.3.0"}
 )
 
 
@@ -355,6 +351,8 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield RESOURCE_LIMITS
         if item.healthcheck is not None and item.healthcheck.on_unhealthy == KEEP:
             yield ON_UNHEALTHY
+        if needs_mount_options(item):
+            yield MOUNT_OPTIONS
         if any(volume.create for volume in item.volumes):
             yield CONTAINER_OPTIONS
         if item.healthcheck is not None and (

@@ -21,7 +21,7 @@ Path = tuple[str, ...]
 VALUE_MAX: Final = 200
 # The member that tells the items of a list apart.
 _KEYED: Final = {FILES: "path", "volume": "mount_destination", "secrets": "id"}
-_UNSHOWN: Final = frozenset({MODIFIED, "formerly"})
+_UNSHOWN: Final = frozenset({MODIFIED, "formerly", "stands_for"})
 # The contents of files, scripts and keys.
 _CONTENTS: Final = frozenset({"content", "base64", "dockerfile_inline", "scripts", "keys"})
 # People write passwords into variables and arguments, and a difference ends up in the logs of pipelines.

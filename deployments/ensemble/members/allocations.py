@@ -141,7 +141,7 @@ def read_allocation(
         ),
         execution=execution,
         dns_name=dns_name,
-        volumes=read_volumes(top, roots.volumes),
+        volumes=read_volumes(top, roots.volumes, executor),
         healthcheck=read_healthcheck(top, name=name, dns_name=dns_name, executor=executor),
         failure_recovery=top.choice("failure_recovery", ALLOCATION_RECOVERIES, _recovery(execution)),
         depends_on=top.texts("depends_on", single="write `depends_on: [NAME]`"),

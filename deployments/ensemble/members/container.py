@@ -16,7 +16,7 @@ from deployments.ensemble.members.surroundings import matching, read_surrounding
 from deployments.ensemble.names import ALIAS, SECRET, is_host_name
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.formats.entries import TIME, is_digest
+from deployments.formats.entries import ID_MAX, TIME, is_digest
 
 GRACE: Final = "stop_grace_period"
 GRACE_MAX_S = 600.0
@@ -46,6 +46,8 @@ FILE: fragments.Schema = {
     "content": fragments.ANY_TEXT,
     "base64": fragments.text("the content of a file that is no text"),
     "mode": fragments.text("its rights, such as 0755; default: 0644"),
+    "uid": {"type": "integer", "description": "the user to whom it belongs; default: 0"},
+    "gid": {"type": "integer", "description": "its group; default: 0"},
     MODIFIED: fragments.text("the time of a file with `content` or `base64`, in seconds since 1970"),
     BUNDLE: fragments.text("the digest of an uploaded file or folder"),
     "secret": fragments.text("the name of a secret, whose value is the content"),
@@ -234,6 +236,10 @@ def read_files(execution: Fields) -> list[dict[str, Any]]:
             if not _MODE.fullmatch(mode):
                 one.error("mode", f"{mode[:20]!r} are no rights", 'such as "0755"')
             file["mode"] = mode
+        for key in ("uid", "gid"):
+            if number := one.integer(key, 0, ID_MAX):
+                _exclude(one, key, BUNDLE, URL)
+                file[key] = number
         if modified := one.text(MODIFIED):
             if not TIME.fullmatch(modified):
                 one.error(

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+import posixpath
+import re
+from collections.abc import Collection, Iterator
+from pathlib import PurePosixPath
+
 from deployments.ensemble import fragments
+from deployments.ensemble.members.container import BUNDLE, FILES
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.members.resources import merge
-from deployments.ensemble.model import VolumeSpec
+from deployments.ensemble.model import AllocationSpec, VolumeSpec
 from deployments.ensemble.names import VOLUME
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
+from deployments.formats.entries import PATH_MAX
 
 TYPES = ("local", "glusterfs")
 MEMBERS: fragments.Schema = {
@@ -25,8 +32,12 @@ MEMBERS: fragments.Schema = {
         fragments.TEXT, "local: names under which an earlier deployment may have kept its data"
     ),
     "create": {"type": "boolean", "description": "local: make the folder of the host if it does not exist"},
+    "subpath": fragments.text("docker: the folder inside the named volume that appears; default: all of it"),
+    "nocopy": {"type": "boolean", "description": "docker: a new volume does not get the image's files"},
+    "stands_for": fragments.text("docker: the relative folder of a compose file that the volume replaces"),
 }
 SCHEMA = fragments.members(MEMBERS, "a folder that outlives the allocation")
+_SUBPATH = re.compile(r"(?:/(?!\.\.?(?:/|\Z))[^/\x00\ud800-\udfff]{1,255})+")
 _VOLUME = Shape(
     "a volume",
     MEMBERS.keys(),
@@ -47,7 +58,7 @@ def named(node: Tree | None) -> dict[str, Tree]:
     return found
 
 
-def read_volumes(parent: Fields, roots: dict[str, Tree]) -> tuple[VolumeSpec, ...]:
+def read_volumes(parent: Fields, roots: dict[str, Tree], executor: str) -> tuple[VolumeSpec, ...]:
     """Return the volumes of the allocation whose members are `parent`."""
     context = parent.context
     rows = parent.rows("volume", single="write `volume:` as a list, `- ` before its first member")
@@ -63,6 +74,10 @@ def read_volumes(parent: Fields, roots: dict[str, Tree]) -> tuple[VolumeSpec, ..
         volume = _read(context, item, path, roots)
         if volume is None:
             continue
+        if volume.subpath and executor != "docker":
+            context.report.error(
+                path, item.mark, "only a container can mount a subpath", "mount the whole volume"
+            )
         if volume.mount_destination in taken:
             context.report.error(
                 path,
@@ -127,6 +142,13 @@ def _volume(volume: Fields) -> VolumeSpec:
     for name in formerly:
         if not VOLUME.fullmatch(name):
             volume.error("formerly", f"{name[:80]!r} is no volume name", "names of volumes alone")
+    subpath = volume.text("subpath")
+    if subpath and not is_subpath(subpath):
+        volume.error(
+            "subpath", f"{subpath[:80]!r} is no path inside a volume", "such as public/html, without .."
+        )
+    elif subpath and "/" in src:
+        volume.error("subpath", "only a named volume has a subpath", "add it to the path in `src`")
     return VolumeSpec(
         type=kind,
         mount_destination=destination,
@@ -139,6 +161,42 @@ def _volume(volume: Fields) -> VolumeSpec:
         client_ca=volume.text("client_ca", may_be_empty=True),
         formerly=formerly,
         create=bool(volume.boolean("create")),
+        subpath=subpath,
+        nocopy=bool(volume.boolean("nocopy")),
+        stands_for=volume.text("stands_for"),
+    )
+
+
+def is_subpath(text: str) -> bool:
+    """Say whether a text is a relative path without `.`, `..` and empty steps."""
+    return len(text) <= PATH_MAX and _SUBPATH.fullmatch(f"/{text}") is not None
+
+
+def folders_needed(volumes: Collection[VolumeSpec]) -> Iterator[tuple[str, str]]:
+    """Yield the folders that a node makes in the volumes of relative folders, each after the place of its volume.
+
+    These are their subpaths, and the mount points inside those that are read-only, where the engine cannot make any.
+    """
+    places = {PurePosixPath(one.mount_destination): one for one in volumes}
+    for place, one in places.items():
+        if one.stands_for and one.subpath:
+            yield one.mount_destination, one.subpath
+        above = next((places[up] for up in place.parents if up in places), None)
+        if one.stands_for and above and above.stands_for and above.read_only and "/" not in above.src:
+            path = posixpath.join(above.subpath, place.relative_to(above.mount_destination))
+            if is_subpath(path):
+                yield above.mount_destination, path
+
+
+def needs_mount_options(spec: AllocationSpec) -> bool:
+    """Say whether a release before 0.3 would give an allocation other files than it asks for."""
+    files = spec.execution.params.get(FILES) or ()
+    filled = {file["path"] for file in files if file.get(BUNDLE)}
+    return (
+        any(file.get("uid") or file.get("gid") for file in files)
+        or any(one.subpath or one.nocopy for one in spec.volumes)
+        or any(one.read_only and one.mount_destination in filled for one in spec.volumes)
+        or any(folders_needed(spec.volumes))
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +29,7 @@ class Packed:
     digest: str
     ignored: Ignored | None
     for_image: bool
+    owned: bool = False
 
 
 class Luggage:
@@ -50,6 +52,10 @@ class Luggage:
             return FOLDER if self.site is not None else ""
         place = self._place(name)
         return FILE if place.is_file() else FOLDER if place.is_dir() else ""
+
+    def real(self, name: str) -> str:
+        """Return the absolute path without links."""
+        return os.path.realpath(self._place(name))
 
     def mode(self, name: str) -> int:
         """Return the mode of an existing file."""
@@ -82,6 +88,8 @@ class Luggage:
         if key not in self._found:
             place, read, ignored = key[0], files_of(key[0]), None
             for_image = dockerfile is not None
+            # Docker shows the owners of what it mounts only on Linux. Elsewhere every user of a container has access.
+            owned = not ignoring and sys.platform == "linux"
             if not ignoring:
                 _demand_small(place, name)
             try:
@@ -92,11 +100,13 @@ class Luggage:
                         else Ignored.for_build(read, dockerfile)
                     )
                 self.announce(name, ignored)
-                digest = scan(place, ignored=ignored, dated=not for_image, for_image=for_image).digest
+                digest = scan(
+                    place, ignored=ignored, dated=not for_image, owned=owned, for_image=for_image
+                ).digest
             except Refusal as refusal:
                 hint = refusal.hint or f"make {name} readable, or mount a named volume in its place"
                 raise Refusal(refusal.code, f"{name}: {refusal.detail}", hint=hint) from None
-            self._found[key] = Packed(name, digest, ignored, for_image)
+            self._found[key] = Packed(name, digest, ignored, for_image, owned)
         return self._found[key].digest
 
     def carried(self, name: str) -> str:
@@ -116,6 +126,7 @@ class Luggage:
                 packed.name,
                 ignored=packed.ignored,
                 dated=not packed.for_image,
+                owned=packed.owned,
                 for_image=packed.for_image,
             )
             if found.digest != packed.digest:

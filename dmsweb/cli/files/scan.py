@@ -21,6 +21,7 @@ from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
     FOLDER,
+    ID_MAX,
     LINK,
     ROOT,
     SMALL_BYTES,
@@ -63,14 +64,15 @@ def scan(
     ignored: Ignored | None = None,
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
+    owned: bool = False,
     for_image: bool = False,
 ) -> Scanned:
     """Read a file or folder, and give all its chunks to `sink`. Raise Refusal if it cannot be read, or is too large.
 
-    With `dated`, the files keep their times, which then count for the digest. Links that lead out of the folder travel
-    only `for_image`.
+    With `dated`, the files keep their times, which then count for the digest. With `owned`, so do their owners.
+    Links that lead out of the folder travel only `for_image`.
     """
-    reader = Reader(path, sink, ignored or Ignored(), dated=dated, for_image=for_image)
+    reader = Reader(path, sink, ignored or Ignored(), dated=dated, owned=owned, for_image=for_image)
     listed, names = bytearray(), list[str]()
 
     def write(size: int) -> None:
@@ -100,9 +102,16 @@ class Reader:
     """Reads the entries of one file or folder."""
 
     def __init__(
-        self, top: Path, sink: Sink, ignored: Ignored, *, dated: bool = False, for_image: bool = False
+        self,
+        top: Path,
+        sink: Sink,
+        ignored: Ignored,
+        *,
+        dated: bool = False,
+        owned: bool = False,
+        for_image: bool = False,
     ) -> None:
-        self._dated, self._for_image = dated, for_image
+        self._dated, self._owned, self._for_image = dated, owned, for_image
         self.left_out: list[str] = []
         self._top = os.fsencode(top)
         self._sink = sink
@@ -219,7 +228,11 @@ class Reader:
     def _entry(
         self, path: bytes, kind: str, status: os.stat_result, size: int = 0, chunks: tuple[str, ...] = ()
     ) -> Entry:
-        return Entry(path, kind, status.st_mode & 0o777, size, chunks, modified=self._time(status))
+        ids = (status.st_uid, status.st_gid)
+        owner = ids if self._owned and max(ids) <= ID_MAX else None
+        return Entry(
+            path, kind, status.st_mode & 0o777, size, chunks, modified=self._time(status), owner=owner
+        )
 
     def _time(self, status: os.stat_result) -> str:
         return time_of(status.st_mtime_ns) if self._dated else ""

@@ -38,13 +38,20 @@ def upload(
     most_bytes: int = NUMBERS.files_max_bytes,
     dated: bool = False,
     for_image: bool = False,
+    owned: bool = False,
 ) -> Scanned:
     """Upload a file or folder, and say how far it is. Raise Refusal if that fails; another try continues."""
     with Progress(session.output, f"uploading {name}") as progress:
         sender = Sender(session, progress)
         with sender:
             found = scan(
-                path, sender.take, ignored=ignored, most_bytes=most_bytes, dated=dated, for_image=for_image
+                path,
+                sender.take,
+                ignored=ignored,
+                most_bytes=most_bytes,
+                dated=dated,
+                owned=owned,
+                for_image=for_image,
             )
         patiently(lambda: session.call(f"{FILES}/complete", {"Bundle": found.digest}))
     for text in found.left_out:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import Any
 
@@ -27,10 +27,9 @@ from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without
 from workers.executors.docker.rules.seat import Seat
-from workers.executors.docker.starting import connecting, updates, volumes
+from workers.executors.docker.starting import connecting, subpaths, updates, volumes
 from workers.executors.docker.starting.resuming import CHANGED, Resumptions, fingerprint
 from workers.probes.ports import in_use
-from workers.volume.folders import filling
 
 APPEAR_TRIES = 100
 APPEAR_PAUSE_S = 0.05
@@ -123,12 +122,12 @@ class Launch:
                 self._renew(container)
             else:
                 self._demand_image(container)
-            with filling(self._request.mounts):
+            with self._mounted(container):
                 self._prepare(container, resumed=resumed)
-            if self._request.cancelled():
-                raise ExecutorError(Cause.STOPPED, "cancelled before the start")
-            self._record(container)
-            self._start(container, resumed=resumed)
+                if self._request.cancelled():
+                    raise ExecutorError(Cause.STOPPED, "cancelled before the start")
+                self._record(container)
+                self._start(container, resumed=resumed)
             self._limit(container)
         except ExecutorError as error:
             if not resumed or isinstance(error, LeftOverError):
@@ -145,16 +144,24 @@ class Launch:
             detail = f"image {self._request.params['image']} has changed during the start"
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
 
+    def _mounted(self, container: str) -> AbstractContextManager[None]:
+        """Fill the volumes, and hold the folders inside them. An older container may have new volumes, too."""
+        request = self._request
+        if request.merges or any(mount.new for mount in request.mounts):
+            volumes.fill(self._engine, self._inspect(container), request, self._inside)
+        if not any(mount.subpath for mount in request.mounts):
+            return nullcontext()
+        if self._engine.is_podman:
+            detail = "Podman cannot mount a folder inside a volume safely; mount the whole volume or folder"
+            raise ExecutorError(Cause.START_FAILED, detail)
+        return subpaths.held(self._engine, self._inspect(container))
+
+    def _inside(self, container: str) -> Inside:
+        return Inside(self._user(container), partial(self._read, container))
+
     def _prepare(self, container: str, *, resumed: bool) -> None:
-        """Put the first files into a new container and into new volumes. An older container may have new volumes."""
+        """Put the first files into a new container."""
         request, client = self._request, self._engine.client()
-        copied = {place for place, _ in request.copies}
-        if new := [mount for mount in request.mounts if mount.new and mount.destination not in copied]:
-            volumes.fill(self._engine, self._inspect(container), new)
-        for merge in request.merges:
-            with self._engine.errors("looking for its user"):
-                user = self._user(container)
-            merge(user)
         if request.scripts and not resumed:
             with self._engine.errors("copying the provision scripts"):
                 environment = self._inspect(container)["Config"].get("Env") or ()
@@ -163,11 +170,10 @@ class Launch:
         if not resumed and (files := request.params.get(FILES)):
             with self._engine.errors("copying the files"):
                 client.put_archive(container, "/", provision.files_archive(files))
-        mounted = {mount.destination for mount in request.mounts}
-        if archives := [archive for place, archive in request.copies if not resumed or place in mounted]:
+        if request.copies and not resumed:
             with self._engine.errors("copying files"):
-                inside = Inside(self._user(container), partial(self._read, container))
-                for archive in archives:
+                inside = self._inside(container)
+                for _, archive in request.copies:
                     client.put_archive(container, "/", archive(inside))
 
     def _inspect(self, container: str) -> dict[str, Any]:

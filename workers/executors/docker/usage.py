@@ -25,6 +25,7 @@ from workers.executors.base import ExecutorError, Stats
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.rules.state import moment
 from workers.executors.usage import Disks
+from workers.executors.docker.rules.mounts import engine_volumes
 from workers.volume.folders import used_bytes
 
 
@@ -38,9 +39,9 @@ def written_bytes(document: Mapping[str, Any]) -> int:
     """
     total = int(document.get("SizeRw") or 0)
     began = moment(str((document.get("State") or {}).get("StartedAt") or ""))
-    for mount in document.get("Mounts") or ():
+    for mount in engine_volumes(document):
         source = Path(str(mount.get("Source", "")))
-        if mount.get("RW") and mount.get("Type") == "volume" and source.is_absolute():
+        if mount.get("RW") and source.is_absolute():
             total += used_bytes(source, changed_since=began.timestamp() if began else 0.0)
     return total
 
@@ -54,8 +55,7 @@ def fullest_folder(document: Mapping[str, Any]) -> str:
     layer = Path(_upper_folder(document) or "?")
     sizes = {
         str(mount["Destination"]): used_bytes(Path(str(mount["Source"])))
-        for mount in document.get("Mounts") or ()
-        if mount.get("Type") == "volume"
+        for mount in engine_volumes(document)
     }
     for folder in _folders(layer):
         for place in (folder, *_folders(folder)):

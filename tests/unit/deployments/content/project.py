@@ -41,8 +41,8 @@ def pack(folder, keep):
     luggage = Luggage()
     text = converted([str(folder / "compose.yaml")], folder, luggage=luggage).text
     for (place, _, _), packed in luggage._found.items():
-        dated = {"dated": packed.dated} if hasattr(packed, "dated") else {}
-        scan(place, keep, ignored=packed.ignored, **dated)
+        later = {key: getattr(packed, key) for key in ("dated", "owned") if hasattr(packed, key)}
+        scan(place, keep, ignored=packed.ignored, **later)
     return text
 
 if __name__ == "__main__":

@@ -25,6 +25,7 @@ from deployments.formats.archives import dated, opened
 from deployments.rules.confinement import violations
 from workers.executors.base import EXECUTOR, HEALTHCHECK, LABEL, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.rules.healthcheck import OFF
+from workers.executors.docker.rules.mounts import mount_document
 from workers.executors.docker.rules.rights import rights, texts
 from workers.executors.docker.rules.seat import Seat, bindings, hostname, names_in
 
@@ -85,6 +86,7 @@ def files_archive(files: Sequence[Mapping[str, Any]]) -> bytes:
             body = base64.b64decode(data) if data else str(file.get("content") or "").encode()
             entry = tarfile.TarInfo(str(file["path"]).lstrip("/"))
             entry.mode, entry.size = int(str(file.get("mode") or "644"), 8), len(body)
+            entry.uid, entry.gid = int(file.get("uid") or 0), int(file.get("gid") or 0)
             dated(entry, str(file.get(MODIFIED) or 0))
             tar.addfile(entry, io.BytesIO(body))
     return buffer.getvalue()
@@ -328,15 +330,7 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
         "PortBindings": bindings(request.ports if publishes else (), surroundings.bind_address),
         "ExtraHosts": [f"{name}:{address}" for name, address in request.hosts.items()]
         + [str(entry) for entry in params.get("extra_hosts") or ()],
-        "Mounts": [
-            {
-                "Type": "bind",
-                "Source": str(mount.source),
-                "Target": mount.destination,
-                "ReadOnly": mount.read_only,
-            }
-            for mount in request.mounts
-        ],
+        "Mounts": [mount_document(mount, request.allocation_id) for mount in request.mounts],
     }
     if not host_network(request):
         config["DnsSearch"] = ["internal", *texts(params, "dns_search")]

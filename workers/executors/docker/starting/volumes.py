@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from functools import cache
 from typing import Any
 
 from docker.errors import NotFound
@@ -16,10 +17,12 @@ from docker.errors import NotFound
 from deployments.ensemble.members.container import UNNAMED
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
+    BEGINS,
     EXECUTOR,
     LABEL,
     ExecutionRequest,
     ExecutorError,
+    Inside,
     Mount,
     NotRescued,
     Unnamed,
@@ -27,7 +30,8 @@ from workers.executors.base import (
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.platforms import of_container
 from workers.executors.docker.rules.container import FOLDER, GO_FOLDER, PASSING
-from workers.volume.folders import is_reserved
+from workers.executors.docker.rules.mounts import engine_volumes
+from workers.volume.folders import filling, is_reserved
 
 
 def declared(engine: Engine, request: ExecutionRequest, image: Mapping[str, Any]) -> list[str]:
@@ -47,14 +51,27 @@ def _possible(engine: Engine, paths: Iterable[str]) -> list[str]:
     return sorted(path for path in paths if engine.is_local and path != "/" and not is_reserved(path))
 
 
-def fill(engine: Engine, container: Mapping[str, Any], mounts: Iterable[Mount]) -> None:
-    """Copy what the image of an inspected container has at each mount into the mount's volume.
+def fill(
+    engine: Engine, container: Mapping[str, Any], request: ExecutionRequest, inside: Callable[[str], Inside]
+) -> None:
+    """Give the new volumes of an inspected container their first files, and bring the others up to date.
 
-    The container itself cannot serve: its mounts hide the image's files, and one mount may lie inside another.
+    A new volume gets its bundle, or else what the image has at its place. The container itself cannot serve: its mounts
+    hide the image's files, may be read-only, and one may lie inside another. `inside` looks into a container.
     """
-    with engine.errors("filling a new volume"), _unstarted(engine, container) as bare:
-        for mount in mounts:
-            _copy(engine, container, bare, mount)
+    with engine.errors("filling a volume"), ExitStack() as made:
+        bare = cache(lambda: made.enter_context(_unstarted(engine, container)))
+        with filling(request.mounts, request.cancelled) as new:
+            beginnings = dict(request.beginnings)
+            for folder in new & beginnings.keys():
+                bind = {"Type": "bind", "Source": str(folder), "Target": BEGINS}
+                with _unstarted(engine, container, bind) as writer:
+                    engine.client().put_archive(writer, "/", beginnings[folder](inside(bare())))
+            for mount in request.mounts:
+                if mount.source in new - beginnings.keys() and not (mount.nocopy or mount.subpath):
+                    _copy(engine, container, bare(), mount)
+        for merge in request.merges:
+            merge(inside(bare()).user)
 
 
 def rescue(engine: Engine, container: Mapping[str, Any], unnamed: Unnamed, alive: Callable[[], None]) -> None:
@@ -62,8 +79,7 @@ def rescue(engine: Engine, container: Mapping[str, Any], unnamed: Unnamed, alive
 
     If that is impossible, the container goes and the engine's volumes stay. NotRescued names them.
     """
-    mounted = container.get("Mounts") or ()
-    names = {str(one["Destination"]): str(one["Name"]) for one in mounted if one.get("Type") == "volume"}
+    names = {str(one["Destination"]): str(one["Name"]) for one in engine_volumes(container)}
     paths = _possible(engine, names)
     if not paths:
         return
@@ -121,7 +137,8 @@ def _unstarted(
 ) -> AbstractContextManager[str]:
     """Give a container of the same image that never starts."""
     host = {"Mounts": mounts, "NetworkMode": "none"}
-    document = {"Image": like["Image"], "Cmd": ["-"], "Labels": like["Config"]["Labels"], "HostConfig": host}
+    same = {key: like["Config"].get(key) for key in ("Labels", "User")}
+    document = {"Image": like["Image"], "Cmd": ["-"], "HostConfig": host, **same}
     return passing(engine, document, of_container(like))
 
 

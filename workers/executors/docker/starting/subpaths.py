@@ -1,0 +1,124 @@
+"""Lets the engine mount folders inside volumes, and nothing outside of them, whatever workloads do meanwhile.
+
+A check of the path before the start would not do, because a running workload may swap a folder for a link after it. So
+the check looks at the finished mount. The engine mounts one of its volumes for its first user, and gives the same mount
+to all who come while that one lasts:
+
+1. A link leads the engine's volume to the folder.
+2. A holder starts with the engine's volume and the whole volume. It confirms that the one lies inside the other.
+3. The link is removed, so the engine cannot mount anything for that volume again.
+4. The container starts, or its files are read. Then the holder ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any, Final
+
+from django.conf import settings
+from docker.errors import ImageNotFound
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.images import base
+from workers.executors.docker.network import locked
+from workers.executors.docker.rules.mounts import Subpath, subpaths_of
+from workers.executors.docker.starting.volumes import passing
+from workers.executors.docker.streams import frames
+from workers.executors.docker.terminal import chunks_of
+
+HELD: Final = b"held"
+# It prints the number of the first folder that fails. It ends with its input, and so with a worker that is killed.
+HOLDER: Final = """
+n=0
+for path; do
+    cd -P "/whole/$n/$path" 2>/dev/null && [ . -ef "/part/$n" ] || { echo $n; exit; }
+    case "$(readlink /proc/self/cwd)/" in "/whole/$n/"*) ;; *) echo $n; exit ;; esac
+    n=$((n + 1))
+done
+echo held
+read -r end
+"""
+
+
+@contextmanager
+def held(engine: Engine, container: Mapping[str, Any], cause: Cause = Cause.START_FAILED) -> Iterator[None]:
+    """Keep the subpaths of an inspected container mounted. ExecutorError names one that is no folder of its volume."""
+    with ExitStack() as holding:
+        if subpaths := subpaths_of(container):
+            for one in subpaths:
+                _demand_folder(one, cause)
+            with engine.errors("mounting a folder of a volume", cause), _linked(subpaths):
+                said = _hold(engine, _holder(container, subpaths), holding)
+            if said != HELD:
+                raise _unfit(subpaths[int(said) if said.isdigit() else 0], "is no folder in it", cause)
+        yield
+
+
+def _demand_folder(one: Subpath, cause: Cause) -> None:
+    """Name the usual faults. The holder decides, because the site may not be allowed to look."""
+    try:
+        found = (one.volume / one.path).resolve(strict=True)
+    except PermissionError:
+        return
+    except (OSError, RuntimeError):
+        raise _unfit(one, "does not exist; let a service on which this one depends make it", cause) from None
+    if not found.is_relative_to(one.volume.resolve()):
+        raise _unfit(one, "leads out of it by a link", cause)
+    if not found.is_dir():
+        raise _unfit(one, "is no folder; mount the folder above it", cause)
+
+
+def _unfit(one: Subpath, why: str, cause: Cause) -> ExecutorError:
+    return ExecutorError(cause, f"the subpath {one.path!r} of the volume {one.volume.name} {why}")
+
+
+@contextmanager
+def _linked(subpaths: Sequence[Subpath]) -> Iterator[None]:
+    with locked(subpaths[0].link.with_name(".subpaths.lock")):
+        try:
+            for one in subpaths:
+                one.link.unlink(missing_ok=True)
+                one.link.symlink_to(f"{one.volume.name}/{one.path}")
+            yield
+        finally:
+            for one in subpaths:
+                one.link.unlink(missing_ok=True)
+
+
+def _holder(container: Mapping[str, Any], subpaths: Sequence[Subpath]) -> dict[str, Any]:
+    mounts: list[dict[str, Any]] = []
+    for number, one in enumerate(subpaths):
+        whole = {"Type": "bind", "Source": str(one.volume), "Target": f"/whole/{number}"}
+        part = {"Type": "volume", "Source": one.name, "Target": f"/part/{number}"}
+        mounts += [whole | {"ReadOnly": True}, part | {"ReadOnly": True, "VolumeOptions": {"NoCopy": True}}]
+    return {
+        "Image": base.REFERENCE,
+        "Entrypoint": ["sh", "-c", HOLDER, "holder"],
+        "Cmd": [one.path for one in subpaths],
+        "User": "0:0",
+        "OpenStdin": True,
+        "StdinOnce": True,
+        "Labels": container["Config"]["Labels"],
+        # With a label of SELinux, the engine would relabel the folder before it is checked.
+        "HostConfig": {"Mounts": mounts, "NetworkMode": "none", "SecurityOpt": ["label=disable"]},
+    }
+
+
+def _hold(engine: Engine, document: Mapping[str, Any], holding: ExitStack) -> bytes:
+    """Start the holder, which lasts as long as `holding`, and return its answer."""
+    client = engine.client()
+    try:
+        holder = holding.enter_context(passing(engine, document))
+    except ImageNotFound:
+        with locked(settings.DMS_HOME.path("run", "base-image.lock")):
+            base.ensure(client, timeout_s=NUMBERS.docker_timeout_s)
+        holder = holding.enter_context(passing(engine, document))
+    connection, begun = hijacked(engine, f"/containers/{holder}/attach?stream=1&stdin=1&stdout=1", {})
+    holding.enter_context(closing(connection))
+    client.start(holder)
+    connection.settimeout(NUMBERS.docker_timeout_s)
+    return next(frames(chunks_of(connection, begun)), (0, b""))[1].strip()
