@@ -1,6 +1,7 @@
 """Lets a deployment keep the form in which release 0.2 has translated its compose file, as long as the file allows.
 
-That release kept no containers, knew no copies, and gave services that have nothing in common nodes of their own.
+That release kept no containers, knew no copies, and gave services that have nothing in common nodes of their own. It
+put mounted texts into the ensemble.
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Any
 
+from deployments.content.files import Comparison
 from deployments.ensemble.graph import starts_sooner
-from deployments.ensemble.members.container import KEEP, KEEPING
+from deployments.ensemble.members.container import BUNDLE, FILES, KEEP, KEEPING
 from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
 from deployments.rules.versions import content_of
 from deployments.translate.naming import mentions
@@ -60,6 +62,16 @@ def adds_only_conditions(ensemble: Ensemble, before: Ensemble) -> bool:
     plain = {name: replace(spec, wait_for={}) for name, spec in specs.items()}
     sooner = any(starts_sooner(spec, specs) for spec in specs.values())
     return not sooner and replace(ensemble, allocations=plain) == before
+
+
+def with_earlier_files(new: AllocationSpec, old: AllocationSpec, files: Comparison) -> dict[str, Any] | None:
+    """Return the execution with the texts of `old` in place of bundles, if the service differs only in that."""
+    had, wanted = (spec.execution.params.get(FILES) or () for spec in (old, new))
+    if not is_earlier(old) or all(BUNDLE in file for file in had):
+        return None
+    params = {**new.execution.params, FILES: had}
+    same = _plain(new.with_params(params), new) == _plain(old, new) and files.has_texts(wanted, had)
+    return params if same else None
 
 
 def _later(spec: AllocationSpec) -> set[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any, Final
 
@@ -11,11 +11,14 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import dockerfile_of
 from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
 from deployments.files.services import ignored_by_build, store_with
-from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, with_links
+from deployments.formats.bundle import digest_of, pieces
+from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, text_of, with_links
 
 # Two clones of one commit differ in there.
 GIT: Final = b".git"
 NAMED_MAX: Final = 3
+# Translated texts have one of these, unless the compose file asks for another.
+USUAL_MODES: Final = (None, "0444", "0755")
 
 
 class Comparison:
@@ -40,6 +43,35 @@ class Comparison:
         path = dockerfile_of(build)
         if path == dockerfile_of(built) and self._same(built.get(CONTEXT), build.get(CONTEXT), path):
             found[BUILD] = {**build, CONTEXT: built[CONTEXT]}
+        return found
+
+    def has_texts(self, files: Sequence[Mapping[str, Any]], before: Sequence[Mapping[str, Any]]) -> bool:
+        """Say whether files have the content of those `before`, where some bundles were texts of the ensemble."""
+        bundles = {file["path"] for file in before if BUNDLE in file}
+        try:
+            return self._contents(files, bundles) == self._contents(before, bundles)
+        except Refusal:
+            return False
+
+    def _contents(self, files: Sequence[Mapping[str, Any]], bundles: Collection[str]) -> dict[str, object]:
+        """Return what tells each file from another. The bundles at the places `bundles` are not opened."""
+        found: dict[str, object] = {}
+        for file in files:
+            place = file["path"]
+            if BUNDLE in file and place not in bundles:
+                store = store_with(self._owner, file[BUNDLE])
+                single = store.bundle(file[BUNDLE]).type == FILE
+                for entry in store.entries(file[BUNDLE]):
+                    if entry.type != FOLDER:
+                        found[place if single else f"{place}/{text_of(entry.path)}"] = entry.chunks
+            elif (
+                "content" in file
+                and file.get("mode") in USUAL_MODES
+                and file.keys().isdisjoint(("uid", "gid"))
+            ):
+                found[place] = tuple(map(digest_of, pieces([file["content"].encode()])))
+            else:
+                found[place] = file
         return found
 
     def _compared(self, before: str | None, after: str | None, dockerfile: str | None) -> bool:

@@ -14,7 +14,13 @@ from enum import Enum, auto
 from uuid import UUID
 
 from capabilities.models import Identity
-from deployments.content.earlier import adds_only_conditions, in_earlier_form, is_earlier, on_earlier_nodes
+from deployments.content.earlier import (
+    adds_only_conditions,
+    in_earlier_form,
+    is_earlier,
+    on_earlier_nodes,
+    with_earlier_files,
+)
 from deployments.content.files import Comparison
 from deployments.content.tags import Tags, follows_tag, has_tag, with_pin
 from deployments.ensemble.members.container import BUILD
@@ -150,6 +156,11 @@ class Revision:
     def _adopted(self, spec: AllocationSpec, old: AllocationSpec, source: str) -> AllocationSpec:
         had = old.execution.params
         params = self._files.adopted(spec.execution.params, had)
+        if source.startswith(HEAD) and self._counts is not Counts.EARLIER_IMAGE:
+            params = (
+                with_earlier_files(spec.with_params(with_pin(params, had, source)), old, self._files)
+                or params
+            )
         return spec.with_params(
             params if self._counts is Counts.EARLIER_IMAGE else with_pin(params, had, source)
         )

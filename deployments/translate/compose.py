@@ -33,10 +33,10 @@ from deployments.translate.notes import (
 from deployments.translate.project.read import Contents, Model, Project
 from deployments.translate.project.unread import list_unread
 from deployments.translate.project.variables import DOTENV, Named, variables_of
-from deployments.translate.service import Service, read_service
+from deployments.translate.service import Service, machine_of, read_service
 from deployments.translate.starting.order import implied, needed
 from deployments.translate.storage.files import Beside, Carried
-from deployments.translate.storage.mounts import Sources, own_prefix, with_volumes_from
+from deployments.translate.storage.mounts import Sources, own_prefix, survey, with_volumes_from
 
 HEAD = "# Translated from a compose file"
 # Every service is alone in a profile that has this before its name. No profile of a file can have a colon.
@@ -232,6 +232,7 @@ def _services(
         name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
     }
     networks = Networks(top, whole)
+    survey(whole, wanted, machine_of, sources, carried)
     found, size = [], 0
     for name, node in whole.items():
         path, mark = join("services", name), section.mark_of(name)

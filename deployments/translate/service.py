@@ -191,6 +191,12 @@ def _links(service: Part) -> list[tuple[str, str]]:
     return [(other, name or other) for other, _, name in pairs]
 
 
+def machine_of(service: Part) -> str:
+    """Return a text that is the same for services that are certain to run on one machine."""
+    node, spread = _place(service)
+    return service.path if spread else node
+
+
 def _place(service: Part) -> tuple[str, bool]:
     """Return the name of the service's ensemble node, and whether its copies are spread over machines."""
     own = service.part(OWN)

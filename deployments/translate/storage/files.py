@@ -1,11 +1,12 @@
 """Translate the files that a compose file mounts, and its configs and secrets.
 
-Short texts become a part of the ensemble, so that people can read them there. Everything else travels in parts.
+Files travel in parts, with their owners and modes. Where nothing can be uploaded, texts become a part of the ensemble.
 """
 
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Mapping as Variables
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -15,15 +16,18 @@ from deployments.ensemble import limits
 from deployments.ensemble.members.container import BUNDLE, MODIFIED
 from deployments.ensemble.names import SECRET
 from deployments.ensemble.problems import Mark
-from deployments.ensemble.text.tree import Mapping, Scalar, Tree
-from deployments.formats.entries import FILE, FOLDER
+from deployments.ensemble.text.tree import Mapping, Scalar
+from deployments.formats.entries import FILE, FOLDER, ID_MAX, MODE_MAX
 from deployments.translate import members
 from deployments.translate.notes import Files, Folders, Notes, Part, no_files, no_folders
 
-# A longer text travels in parts, if it can.
-SHORT_BYTES = 65_536
+# As in Compose, for a config or secret that is no file.
+USUAL_MODE = "0444"
 SECRETS = "/run/secrets"
 OTHERS_RUN = 0o001
+RIGHTS = ("uid", "gid", "mode")
+_DIGITS = re.compile(r"[0-9]{1,12}")
+_OCTAL = re.compile(r"(?:0o)?[0-7]{1,12}")
 
 
 class Beside(Protocol):
@@ -38,8 +42,8 @@ class Beside(Protocol):
     def modified(self, name: str) -> str:
         """Return the time of an existing file; empty if the ensemble shall not have it."""
 
-    def announce(self, name: str) -> None:
-        """Hear that the files of a folder become a part of the ensemble."""
+    def real(self, name: str) -> str:
+        """Return the absolute path without links."""
 
     def packed(self, name: str) -> str:
         """Return the digest of a file or folder; empty if it cannot travel."""
@@ -58,7 +62,7 @@ class Carried:
     beside: Beside | None = None
     # An ensemble has at most 1 MiB, and the rest of it needs some of that.
     left: int = limits.PROJECT_TEXTS.most
-    # Configs and secrets of the root by kind and name: `content`, `bundle` or `secret`; None if it cannot be had.
+    # Configs and secrets of the root by kind and name: `content`, `file` or `secret`; None if it cannot be had.
     shared: dict[tuple[str, str], dict[str, str] | None] = field(default_factory=dict)
 
     def kind(self, source: str) -> str:
@@ -67,18 +71,23 @@ class Carried:
             return self.beside.kind(source)
         return FILE if self.files(source) is not None else FOLDER if self.folders(source) else ""
 
+    def real(self, source: str) -> str:
+        """Return an absolute path that is the same for all names of one file or folder."""
+        if self.beside is not None:
+            return self.beside.real(source)
+        return posixpath.normpath(posixpath.join("/\0" * 16, source))  # some folder with room for `..`
+
     def file(
         self, source: str, target: str, path: str, mark: Mark, *, read_only: bool = False
     ) -> list[dict[str, Any]]:
         """Return the file `source` in the form of the ensemble; nothing if it cannot travel, which is noted."""
-        content = self._content(source)
-        if content is None:
+        if digest := self.packed(source):
+            return [{"path": _place(target), BUNDLE: digest} | ({} if read_only else {"read_only": False})]
+        text = self.files(source)
+        if text is None:
             self.notes.lost(path, mark, *self._missing(source))
             return []
-        if BUNDLE in content:
-            changes = {} if read_only else {"read_only": False}
-            return [{"path": _place(target), **content, **changes}]
-        return self.text(content["content"], target, path, mark, source=source)
+        return self.text(text, target, path, mark, source=source)
 
     def text(
         self, text: str, target: str, path: str, mark: Mark, *, source: str = ""
@@ -90,40 +99,24 @@ class Carried:
             return []
         return [{"path": _place(target), "content": text} | self._facts(source)]
 
-    def folder(self, source: str, target: str) -> list[dict[str, Any]] | None:
-        """Return the files of a folder that is only read; None if it has none, or not all of them can travel."""
-        names = self.folders(source)
-        texts: dict[str, str | None] = {}
-        size = 0
-        for name in names:
-            texts[name] = text = self.files(posixpath.join(source, name))
+    def texts(self, source: str, target: str) -> list[dict[str, Any]]:
+        """Return the files of a folder as a part of the ensemble; nothing unless all of them can be that."""
+        texts, size = {}, 0
+        for name in self.folders(source):
+            text = self.files(posixpath.join(source, name))
             size += len((text or "").encode())
             if text is None or size > self.left:
-                break
-        readable = bool(texts) and None not in texts.values() and size <= self.left
-        if not (readable and size <= SHORT_BYTES) and (digest := self.packed(source)):
-            return [{"path": _place(target), BUNDLE: digest}]
-        if not readable:
-            return None
-        if self.beside is not None:
-            self.beside.announce(source)
+                return []
+            texts[name] = text
         found: list[dict[str, Any]] = []
         for name, text in texts.items():
             here, there = posixpath.join(source, name), posixpath.join(target, name)
-            found += self.text(text or "", there, "", Mark(0, 0), source=here)
+            found += self.text(text, there, "", Mark(0, 0), source=here)
         return found
 
     def packed(self, source: str) -> str:
         """Return the digest of a file or folder that travels in parts; empty if it cannot."""
         return self.beside.packed(source) if self.beside is not None and self.beside.kind(source) else ""
-
-    def _content(self, source: str) -> dict[str, str] | None:
-        text = self.files(source)
-        if text is not None and len(text.encode()) <= min(self.left, SHORT_BYTES):
-            return {"content": text}
-        if digest := self.packed(source):
-            return {BUNDLE: digest}
-        return None if text is None else {"content": text}
 
     def _facts(self, source: str) -> dict[str, str]:
         """Return the time of a file, and the mode of a program; other files have the usual one."""
@@ -156,7 +149,7 @@ class Carried:
                     # A secret of the site, which nobody reads here.
                     content = {"secret": called}
                 elif file := one.text("file"):
-                    content = self._content(file)
+                    content = {FILE: file} if self.kind(file) == FILE else None
                 elif (variable := one.text("environment")) in environ:
                     content = {"content": environ[variable]}
                 if content is None:
@@ -169,26 +162,51 @@ class Carried:
         found: list[dict[str, Any]] = []
         for kind, folder in (("configs", "/"), ("secrets", SECRETS)):
             for path, row in service.rows(kind):
-                name, target = _named(service, path, row)
-                content = self.shared.get((kind, name))
-                place = posixpath.join(folder, target or name)
-                if content is not None and not content.keys().isdisjoint((BUNDLE, "secret")):
-                    found.append({"path": _place(place), **content})
-                elif content is not None:
-                    found += self.text(content["content"], place, path, row.mark)
-                elif (kind, name) not in self.shared:
+                one = Part(self.notes, path, row if isinstance(row, Mapping) else Mapping({}, row.mark))
+                name = row.text if isinstance(row, Scalar) else one.text("source")
+                place = posixpath.join(folder, one.text("target") or name)
+                if (kind, name) not in self.shared:
                     self.notes.lost(path, row.mark, f"there is no {name[:60]!r} in `{kind}`")
+                found += self._given(self.shared.get((kind, name)) or {}, place, one)
+                one.rest()
         return found
+
+    def _given(self, content: dict[str, str], place: str, one: Part) -> list[dict[str, Any]]:
+        """Return a config or secret as the service `one` gets it."""
+        if FILE in content:
+            for key in filter(one.text, RIGHTS):
+                one.lost(key, f"the file keeps its own {key}, as with Compose", "change the file itself")
+            return self.file(content[FILE], place, one.path, one.node.mark, read_only=True)
+        rights = _rights(one)
+        if "secret" in content:
+            return [{"path": _place(place), **content, **rights}]
+        found = self.text(content["content"], place, one.path, one.node.mark) if content else []
+        return [file | {"mode": USUAL_MODE} | rights for file in found]
 
 
 def _place(target: str) -> str:
     return posixpath.normpath(target).replace("//", "/")
 
 
-def _named(service: Part, path: str, row: Tree) -> tuple[str, str]:
-    if isinstance(row, Mapping):
-        one = Part(service.notes, path, row)
-        name, target = one.text("source"), one.text("target")
-        one.rest(silent=frozenset({"uid", "gid", "mode"}))
-        return name, target
-    return (row.text if isinstance(row, Scalar) else ""), ""
+def _rights(one: Part) -> dict[str, int | str]:
+    """Return the owner and the mode that a service asks for."""
+    found: dict[str, int | str] = {}
+    for key in filter(one.text, ("uid", "gid")):
+        if not _DIGITS.fullmatch(text := one.text(key)) or int(text) > ID_MAX:
+            one.notes.refuse(
+                one.at(key), one.mark(key), f"{text[:20]!r} is no {key}", 'a number, such as "1000"'
+            )
+        elif int(text):
+            found[key] = int(text)
+    if text := one.text("mode"):
+        # YAML reads 0440 as an octal number, and 288 as a decimal one. Compose reads a text as octal.
+        node = one.take("mode")
+        decimal = isinstance(node, Scalar) and isinstance(node.value, int) and not text.startswith("0")
+        if not (_DIGITS if decimal else _OCTAL).fullmatch(text):
+            one.notes.refuse(one.at("mode"), one.mark("mode"), f"{text[:20]!r} is no mode", "such as 0440")
+            return found
+        mode = int(text, 10 if decimal else 8)
+        if mode > MODE_MAX:
+            one.lost("mode", "the setuid, setgid and sticky bits")
+        found["mode"] = f"{mode & MODE_MAX:04o}"
+    return found

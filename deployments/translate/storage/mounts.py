@@ -5,27 +5,27 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Any
 
 from capabilities.rules.product import DMS
-from deployments.ensemble.members.container import BUNDLE, FILES, UNNAMED, VOLUME_PATH
+from deployments.ensemble.members.container import FILES, UNNAMED, VOLUME_PATH
 from deployments.ensemble.names import VOLUME
-from deployments.ensemble.problems import Mark
+from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping, Scalar, Sequence, Tree
-from deployments.formats.entries import FILE
 from deployments.rules.host_paths import ENGINE_SOCKET, means_engine
 from deployments.translate import members
 from deployments.translate.notes import Notes, Part
 from deployments.translate.project.merge import target_of
 from deployments.translate.storage.engine_socket import note_socket
 from deployments.translate.storage.files import Carried
+from deployments.translate.storage.relative import Relative, is_file
+from deployments.translate.storage.rows import Row, read_row
+from deployments.translate.storage.written import Written
 from node.allowance.rules import HOST_PATHS, READ_ONLY
 
 _UNFIT = re.compile(r"[^A-Za-z0-9_.-]+")
-# Files that many projects mount, and whose names do not show it by an ending.
-_FILE_NAMES = frozenset({"Caddyfile", "Corefile"})
-_FREE_OPTIONS = frozenset({"rw", "ro", "z", "Z", "nocopy", "consistent", "cached", "delegated", ""})
 
 
 @dataclass(slots=True)
@@ -44,6 +44,8 @@ class Sources:
     marks: dict[str, Mark] = field(default_factory=dict)
     formerly: dict[str, list[str]] = field(default_factory=dict)
     external: list[str] = field(default_factory=list)
+    written: Written = field(default_factory=Written)
+    machines: dict[str, str] = field(default_factory=dict)  # by the path of each service
     _given: dict[str, str] = field(default_factory=dict)
     _taken: set[str] = field(default_factory=set)
 
@@ -166,7 +168,8 @@ def with_volumes_from(service: Mapping, path: str, services: dict[str, Mapping],
                 what = f"sharing {target_of(item)[:60]} with {name[:60]}: each has a volume of its own there"
                 notes.lost(where, row.mark, what, "give the volume a name")
             elif isinstance(item, Scalar) and mode == "ro":
-                text = ":".join([*item.text.split(":")[:2], "ro"])
+                pieces = item.text.split(":")
+                text = ":".join([*pieces[:2], ",".join([*pieces[2:], "ro"])])
                 item = Scalar(text, text, item.mark)
             elif isinstance(item, Mapping) and mode == "ro":
                 item = Mapping(
@@ -190,92 +193,92 @@ def _is_unnamed(item: Tree) -> bool:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Mount:
-    kind: str
-    source: str
-    target: str
-    read_only: bool
+def survey(
+    services: dict[str, Mapping],
+    wanted: Collection[str],
+    machine_of: Callable[[Part], str],
+    sources: Sources,
+    carried: Carried,
+) -> None:
+    """Find the folders that are written, also by services of other profiles, and name volumes in the file's order."""
+    written = []
+    for name, node in services.items():
+        # The faults are noted when the service is read.
+        service = Part(Notes(), join("services", name), node)
+        sources.machines[service.path] = machine = machine_of(service)
+        for path, item in service.rows("volumes"):
+            row = read_row(Notes(), path, item)
+            if row is not None and row.kind == "volume" and row.source and name in wanted:
+                sources.named(row.source)
+            if row is None or not row.is_relative or is_file(row, carried):
+                continue
+            if not row.read_only:
+                written.append((machine, row.source))
+            if name in wanted and not (row.read_only and carried.kind(row.source)):
+                sources.folder(row.source)
+    sources.written = Written(written, carried.real)
 
 
 def read_mounts(
     service: Part, sources: Sources, carried: Carried
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return the volumes of a service, and the members of its execution with its files and its unnamed volumes."""
-    unnamed: list[str] = []
-    found: dict[str, dict[str, Any]] = {}
-    files = carried.of_service(service)
+    notes, rows = service.notes, _rows(service)
+    machine, closed = sources.machines[service.path], service.true("read_only")
+    relative = Relative(carried, sources.written, machine, rows, closed, sources.folder)
+    relative.files += carried.of_service(service)
+    volumes, unnamed = relative.volumes, []
+    for row in rows.values():
+        if row.is_relative:
+            relative.add(row)
+        elif row.kind == "volume" and not row.source:
+            unnamed += _unnamed(row, notes)
+        elif source := _source(row, row.path, row.mark, sources):
+            volumes.append(_volume(row, source))
+    for volume in volumes:
+        if formerly := sources.formerly.get(volume["src"]):
+            volume["formerly"] = formerly
+    files = list({file["path"]: file for file in relative.files}.values())
+    return volumes, {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
+
+
+def _rows(service: Part) -> dict[str, Row]:
+    """Return the mounts of a service by their targets."""
+    found: dict[str, Row] = {}
     for path, item in service.rows("volumes"):
-        mount = _mount(service.notes, path, item)
-        if mount is None:
-            continue
-        notes, mark = service.notes, item.mark
-        if not mount.target.startswith("/"):
-            notes.lost(path, mark, f"{mount.target[:60]!r} is no absolute path inside", "begin it with /")
-            continue
-        target = posixpath.normpath(mount.target).replace("//", "/")
-        if mount.kind == "volume" and not mount.source:
-            if not VOLUME_PATH.fullmatch(target):
-                notes.lost(path, mark, f"no volume can be at {target[:60]!r}", "mount it elsewhere")
-            elif target not in unnamed:
-                unnamed.append(target)
-            if mount.read_only:
-                notes.lost(path, mark, "read_only: the service can write to a volume without a name")
-            continue
-        if mount.kind == "bind" and not mount.source.startswith("/"):
-            if _is_file(mount, carried):
-                files += carried.file(mount.source, mount.target, path, mark, read_only=mount.read_only)
-                continue
-            if mount.read_only and (inside := carried.folder(mount.source, mount.target)) is not None:
-                files += inside
-                continue
-        begin = ""
-        if mount.kind == "bind" and not mount.source.startswith("/"):
-            begin = carried.packed(mount.source)
-        source = _source(mount, path, mark, sources, filled=bool(begin))
-        if source is None:
-            continue
-        if target in found:
-            notes.lost(path, mark, f"{target} is mounted twice: this one counts, the earlier one does not")
-        found[target] = {"type": "local", "src": source, "mount_destination": target} | (
-            {"read_only": True} if mount.read_only else {}
-        )
-        if begin:
-            files = [file for file in files if file["path"] != target] + [{"path": target, BUNDLE: begin}]
-        if source.startswith("/") and not mount.read_only and not source.endswith(".sock"):
-            found[target]["create"] = True  # as Docker does
-        if formerly := sources.formerly.get(source):
-            found[target]["formerly"] = formerly
-    return list(found.values()), {key: value for key, value in ((FILES, files), (UNNAMED, unnamed)) if value}
+        if row := read_row(service.notes, path, item):
+            if found.get(row.target):
+                said = f"{row.target} is mounted twice: this one counts, the earlier one does not"
+                service.notes.lost(path, row.mark, said)
+            found[row.target] = row
+    return found
 
 
-def _mount(notes: Notes, path: str, item: Tree) -> _Mount | None:
-    if isinstance(item, Mapping):
-        part = Part(notes, path, item)
-        mount = _Mount(
-            part.text("type") or "volume", part.text("source"), part.text("target"), part.true("read_only")
-        )
-        part.rest(silent=frozenset({"bind", "volume", "consistency", "tmpfs"}))
-        return mount
-    if not isinstance(item, Scalar) or not item.text:
-        notes.lost(path, item.mark, "no volume that can be read", "such as data:/data")
-        return None
-    pieces = item.text.split(":")
-    if len(pieces) == 1:
-        return _Mount("volume", "", pieces[0], False)
-    if len(pieces) > 3:
-        notes.lost(path, item.mark, "no volume that can be read", "such as data:/data:ro")
-        return None
-    options = pieces[2].split(",") if len(pieces) == 3 else []
-    for option in options:
-        if option not in _FREE_OPTIONS:
-            notes.lost(path, item.mark, f"the option {option[:40]}")
-    source = pieces[0]
-    kind = "bind" if source.startswith(("/", ".", "~")) or "/" in source else "volume"
-    return _Mount(kind, source, pieces[1], "ro" in options)
+def _unnamed(row: Row, notes: Notes) -> list[str]:
+    for option, asked in (("read_only", row.read_only), ("nocopy", row.nocopy), ("subpath", row.subpath)):
+        if asked:
+            notes.lost(
+                row.path, row.mark, f"{option} has no effect on a volume without a name", "name the volume"
+            )
+    if VOLUME_PATH.fullmatch(row.target):
+        return [row.target]
+    notes.lost(row.path, row.mark, f"no volume can be at {row.target[:60]!r}", "mount it elsewhere")
+    return []
 
 
-def _source(mount: _Mount, path: str, mark: Mark, sources: Sources, *, filled: bool) -> str | None:
+def _volume(row: Row, source: str) -> dict[str, Any]:
+    options: dict[str, object] = {"read_only": row.read_only}
+    subpath = row.subpath if row.kind == "volume" else ""
+    if source.startswith("/"):
+        source = posixpath.join(source, subpath) if subpath else source
+        options["create"] = not row.read_only and not source.endswith(".sock")  # as Docker does
+    else:
+        options |= {"subpath": subpath, "nocopy": row.nocopy}
+    volume = {"type": "local", "src": source, "mount_destination": row.target}
+    return volume | {key: value for key, value in options.items() if value}
+
+
+def _source(mount: Row, path: str, mark: Mark, sources: Sources) -> str | None:
     notes = sources.notes
     if mount.kind == "volume":
         return sources.named(mount.source)
@@ -285,37 +288,12 @@ def _source(mount: _Mount, path: str, mark: Mark, sources: Sources, *, filled: b
     if means_engine(mount.source):
         note_socket(notes, path, mark)
         return ENGINE_SOCKET
-    if mount.source.startswith("/"):
-        folder = posixpath.normpath(mount.source).replace("//", "/")
-        wanted = folder + (READ_ONLY if mount.read_only else "")
-        notes.lost(
-            path,
-            mark,
-            f"{folder[:80]} is kept, but is the host's: the node's owner must allow it",
-            f"{DMS} allow {HOST_PATHS} {wanted}, or use a named volume",
-        )
-        return folder
-    name = sources.folder(mount.source)
-    if filled:
-        notes.lost(
-            path,
-            mark,
-            f"the service works on a copy of {mount.source[:80]}: the volume {name}, which begins with its files",
-            "`apply` merges what you change here into the volume, and keeps what the service has written",
-        )
-        return name
+    folder = posixpath.normpath(mount.source).replace("//", "/")
+    wanted = folder + (READ_ONLY if mount.read_only else "")
     notes.lost(
         path,
         mark,
-        f"{mount.source[:80]} is empty or not here: it becomes the volume {name}, empty at first",
-        "copy the files into it once, or build them into the image",
+        f"{folder[:80]} is kept, but is the host's: the node's owner must allow it",
+        f"{DMS} allow {HOST_PATHS} {wanted}, or use a named volume",
     )
-    return name
-
-
-def _is_file(mount: _Mount, carried: Carried) -> bool:
-    """Return whether a file is mounted: it exists, or both paths end like that of a file."""
-    if kind := carried.kind(mount.source):
-        return kind == FILE
-    ends = [posixpath.basename(path) for path in (mount.source, mount.target)]
-    return all(posixpath.splitext(end)[1] or end in _FILE_NAMES for end in ends)
+    return folder

@@ -55,7 +55,10 @@ class Luggage:
 
     def real(self, name: str) -> str:
         """Return the absolute path without links."""
-        return os.path.realpath(self._place(name))
+        try:
+            return os.path.realpath(self._place(name))
+        except ValueError:  # no file has such a name
+            return os.path.abspath(self._place(name))  # noqa: PTH100 - resolve would fail again
 
     def mode(self, name: str) -> int:
         """Return the mode of an existing file."""

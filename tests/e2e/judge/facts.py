@@ -56,7 +56,6 @@ MEMBERS = {
 }
 NOT_YET = {
     #
-    "mount",  # mounts
 }
 OWN_LABELS = ("com.docker.compose.", "dms.")
 

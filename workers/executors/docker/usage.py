@@ -23,9 +23,9 @@ from capabilities.rules.numbers import NUMBERS
 from workers.executors import usage
 from workers.executors.base import ExecutorError, Stats
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.rules.mounts import engine_volumes
 from workers.executors.docker.rules.state import moment
 from workers.executors.usage import Disks
-from workers.executors.docker.rules.mounts import engine_volumes
 from workers.volume.folders import used_bytes
 
 
