@@ -97,6 +97,8 @@ class Rig:
             found, key=lambda one: "container:" not in one.attrs["HostConfig"]["NetworkMode"]
         ):
             container.remove(force=True, v=True)
+        for volume in client.volumes.list(filters=marks):
+            volume.remove()
         deadline = time.monotonic() + WAIT_S
         while left := [found for found in self.docker.deployments(self.node) if not self._removed(found)]:
             if time.monotonic() > deadline:

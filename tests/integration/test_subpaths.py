@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import tarfile
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -87,9 +88,9 @@ def test_a_link_that_comes_after_the_first_look_fails_the_start(
 def test_a_link_that_comes_after_the_check_changes_neither_the_mount_nor_the_results(
     rig: Rig, public: Mount
 ) -> None:
-    def swapped(_: object) -> list[bytes]:
+    def swapped(_: object) -> Iterator[bytes]:
         swap(public)
-        return [bytes(tarfile.RECORDSIZE)]
+        yield bytes(tarfile.RECORDSIZE)
 
     # Files are copied between the check and the start.
     ended, text = rig.run("ls", "/www", mounts=(public,), copies=(("/", swapped),))

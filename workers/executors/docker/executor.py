@@ -68,6 +68,7 @@ from workers.executors.docker.rules.limits import LIMITS
 from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
+from workers.executors.docker.starting.subpaths import Leftovers
 from workers.executors.docker.starting.trial import try_out
 from workers.executors.docker.tunnel.tunnels import Tunnels
 from workers.executors.docker.usage import Meter
@@ -114,6 +115,7 @@ class DockerExecutor(Defaults):
         )
         self._preparations = Preparations(home / "work" / "prepared", self._forget)
         self._hooks = Hooks(self._engine, node_did, home / "work" / "hooks")
+        self._subpaths = Leftovers(self._engine, node_did, home / "work" / "subpaths")
         self._bind_address = bind_address
         self._meter = Meter(self._engine)
         self._external = ExternalContainers(self._engine)
@@ -152,6 +154,7 @@ class DockerExecutor(Defaults):
             request, image = self._images.provide(request, log, prepared=self._preparations.is_ready(request))
             if paths := volumes.declared(self._engine, request, image):
                 request = replace(request, mounts=(*request.mounts, *request.unnamed(paths)))
+            self._subpaths.expect(request.mounts)
             with self._hooks.failing(request.execution_id, self.kill):
                 self._launch(request, image, partial(self._before_start, request, image, log))
         if (
@@ -352,6 +355,7 @@ class DockerExecutor(Defaults):
             shutil.rmtree(built, ignore_errors=True)
         self._causes.forget(execution_id)
         self._meter.forget(execution_id)
+        self._subpaths.remove()
 
     def prepare_deployment(self, deployment_id: str) -> None:
         """Create the deployment's network. The engine needs a tenth of a second for it."""

@@ -330,7 +330,7 @@ def _host_config(request: ExecutionRequest, surroundings: Surroundings, *, publi
         "PortBindings": bindings(request.ports if publishes else (), surroundings.bind_address),
         "ExtraHosts": [f"{name}:{address}" for name, address in request.hosts.items()]
         + [str(entry) for entry in params.get("extra_hosts") or ()],
-        "Mounts": [mount_document(mount, request.allocation_id) for mount in request.mounts],
+        "Mounts": [mount_document(mount, request) for mount in request.mounts],
     }
     if not host_network(request):
         config["DnsSearch"] = ["internal", *texts(params, "dns_search")]

@@ -1,7 +1,7 @@
 """The mounts in the engine's document of a container.
 
 A folder inside a volume is never mounted by its path: a workload could replace it with a link, which the engine would
-follow on the machine. It becomes an anonymous volume of the engine, which `starting.subpaths` checks and holds.
+follow on the machine. It becomes a volume of the engine, which `starting.subpaths` checks and holds.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from workers.executors.base import LABEL, Mount
+from workers.executors.base import LABEL, ExecutionRequest, Mount
 
 VOLUME: Final = f"{LABEL}.volume"
 SUBPATH: Final = f"{LABEL}.subpath"
@@ -28,30 +28,31 @@ class Subpath:
     name: str
 
 
-def mount_document(mount: Mount, allocation_id: str) -> dict[str, Any]:
+def mount_document(mount: Mount, request: ExecutionRequest) -> dict[str, Any]:
     """Return one item of `HostConfig.Mounts`."""
     place = {"Target": mount.destination, "ReadOnly": mount.read_only}
     if not mount.subpath:
         return {"Type": "bind", "Source": str(mount.source), **place}
-    key = hashlib.sha256(f"{allocation_id}\0{mount.destination}".encode()).hexdigest()[:20]
+    key = hashlib.sha256(repr((request.allocation_id, mount.source, mount.destination)).encode()).hexdigest()[
+        :32
+    ]
     link = mount.source.with_name(f".subpath-{key}")
     options = {
         "NoCopy": True,
-        "Labels": {VOLUME: str(mount.source), SUBPATH: mount.subpath},
+        "Labels": {f"{LABEL}.node": request.node_did, VOLUME: str(mount.source), SUBPATH: mount.subpath},
         "DriverConfig": {"Name": "local", "Options": {"type": "none", "o": "bind", "device": str(link)}},
     }
-    return {"Type": "volume", **place, "VolumeOptions": options}
+    return {"Type": "volume", "Source": f"dms-subpath-{key}", **place, "VolumeOptions": options}
 
 
 def subpaths_of(container: Mapping[str, Any]) -> list[Subpath]:
     """Return the subpaths of an inspected container. Its labels cannot say them, because an image may set any."""
-    names = {one["Destination"]: str(one.get("Name")) for one in container.get("Mounts") or ()}
     found = []
     for asked in (container.get("HostConfig") or {}).get("Mounts") or ():
         options = asked.get("VolumeOptions") or {}
         if SUBPATH in (labels := options.get("Labels") or {}):
             link = Path(options["DriverConfig"]["Options"]["device"])
-            found.append(Subpath(Path(labels[VOLUME]), labels[SUBPATH], link, names[asked["Target"]]))
+            found.append(Subpath(Path(labels[VOLUME]), labels[SUBPATH], link, asked["Source"]))
     return found
 
 

@@ -12,20 +12,21 @@ to all who come while that one lasts:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
 from typing import Any, Final
 
 from django.conf import settings
-from docker.errors import ImageNotFound
+from docker.errors import APIError, ImageNotFound
 
 from capabilities.rules.numbers import NUMBERS
-from workers.executors.base import Cause, ExecutorError
+from workers.executors.base import LABEL, Cause, ExecutorError, Mount
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.images import base
 from workers.executors.docker.network import locked
-from workers.executors.docker.rules.mounts import Subpath, subpaths_of
+from workers.executors.docker.rules.mounts import SUBPATH, Subpath, subpaths_of
 from workers.executors.docker.starting.volumes import passing
 from workers.executors.docker.streams import frames
 from workers.executors.docker.terminal import chunks_of
@@ -56,6 +57,33 @@ def held(engine: Engine, container: Mapping[str, Any], cause: Cause = Cause.STAR
             if said != HELD:
                 raise _unfit(subpaths[int(said) if said.isdigit() else 0], "is no folder in it", cause)
         yield
+
+
+class Leftovers:
+    """Removes the engine's volumes of a node's subpaths that no container has any more. Their files stay.
+
+    The file `mark` spares a node that never had a subpath the question.
+    """
+
+    def __init__(self, engine: Engine, node_did: str, mark: Path) -> None:
+        self._engine, self._node_did, self._mark = engine, node_did, mark
+
+    def expect(self, mounts: Iterable[Mount]) -> None:
+        """Hear of the mounts of a container that is about to be created."""
+        if any(mount.subpath for mount in mounts):
+            self._mark.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            self._mark.touch()
+
+    def remove(self) -> None:
+        """Remove them. What fails now goes with the next container."""
+        if not self._mark.exists():
+            return
+        with suppress(ExecutorError), self._engine.errors("removing the mounts of subpaths"):
+            client = self._engine.client()
+            unused = {"dangling": True, "label": [f"{LABEL}.node={self._node_did}", SUBPATH]}
+            for volume in client.volumes(filters=unused)["Volumes"] or ():  # type: ignore[no-untyped-call]
+                with suppress(APIError):
+                    client.remove_volume(volume["Name"])  # type: ignore[no-untyped-call]
 
 
 def _demand_folder(one: Subpath, cause: Cause) -> None:
