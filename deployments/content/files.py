@@ -59,11 +59,10 @@ class Comparison:
         for file in files:
             place = file["path"]
             if BUNDLE in file and place not in bundles:
-                store = store_with(self._owner, file[BUNDLE])
-                single = store.bundle(file[BUNDLE]).type == FILE
-                for entry in store.entries(file[BUNDLE]):
+                # Only a bundle of a single file begins with a file.
+                for number, entry in enumerate(store_with(self._owner, file[BUNDLE]).entries(file[BUNDLE])):
                     if entry.type != FOLDER:
-                        found[place if single else f"{place}/{text_of(entry.path)}"] = entry.chunks
+                        found[f"{place}/{text_of(entry.path)}" if number else place] = entry.chunks
             elif (
                 "content" in file
                 and file.get("mode") in USUAL_MODES

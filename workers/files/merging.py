@@ -69,7 +69,7 @@ def folder_made(volume: Path, path: str, alive: Callable[[], object], user: User
         if (volume / path).is_dir():
             return
     with _locked(volume), closing(Editing(volume, alive)) as files:
-        for above in accumulate(path.encode().split(b"/"), posixpath.join):
+        for above in accumulate(path.encode().split(b"/"), lambda up, name: up + b"/" + name):
             if files.look(above) is None:
                 files.put(Entry(above, FOLDER, 0o755), user, ())
 

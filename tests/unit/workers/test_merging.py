@@ -14,9 +14,10 @@ import pytest
 from dmsweb.cli.files.scan import scan
 from node.workers.stopping import Interrupted
 from tests.support.require import require
+from workers.executors.base import ExecutorError
 from workers.executors.docker import browse, folders
 from workers.files import editing
-from workers.files.merging import merge
+from workers.files.merging import folder_made, merge
 from workers.files.seeds import seed_note, seeds_of
 from workers.files.store import Store
 from workers.volume.folders import seed_of
@@ -167,6 +168,30 @@ def test_a_file_belongs_to_whoever_has_to_use_it(tmp_path: Path) -> None:
     volume.merge(volume.bundle({"taken": "new", "public": "new", "private": "new"}, private=0o600))
     owners = {path.name: (path.stat().st_uid, path.stat().st_gid) for path in volume.path.iterdir()}
     assert owners == {"taken": (5, 6), "public": (0, 0), "private": USER}
+
+
+def test_new_owners_and_modes_arrive_unless_the_service_has_set_its_own(tmp_path: Path) -> None:
+    require("root")
+    volume = Volume(tmp_path, {"same": "old", "taken": "old", "changed": "old"})
+    os.chown(volume.path / "taken", 5, 6)
+    for uid, text in ((1000, "new"), (2000, "newer")):
+        write(volume.source, {"changed": text})
+        for path in (volume.source, *volume.source.iterdir()):
+            os.chown(path, uid, uid)
+        volume.source.chmod(0o770)
+        volume.merge(scan(volume.source, lambda _, data: volume.store.add(data), owned=True).digest)
+        owners = {name: (volume.path / name).stat().st_uid for name in (".", "same", "taken", "changed")}
+        assert owners == {".": uid, "same": uid, "taken": 5, "changed": uid}
+    assert stat.S_IMODE(volume.path.stat().st_mode) == 0o770 and not volume.told
+
+
+def test_a_missing_folder_is_made_and_no_link_on_its_way_is_followed(tmp_path: Path) -> None:
+    write(outside := tmp_path / "outside", {})
+    volume = Volume(tmp_path, {}, {"out": f"->{outside}"})
+    folder_made(volume.path, "a/b", lambda: None, USER)
+    with pytest.raises(ExecutorError, match="lies in no folder"):
+        folder_made(volume.path, "out/b", lambda: None, USER)
+    assert read(volume.path)["a/b"] == "/" and not read(outside)
 
 
 def test_the_record_of_release_0_2_serves_and_a_damaged_one_loses_nothing(tmp_path: Path) -> None:

@@ -81,9 +81,9 @@ class Leftovers:
         with suppress(ExecutorError), self._engine.errors("removing the mounts of subpaths"):
             client = self._engine.client()
             unused = {"dangling": True, "label": [f"{LABEL}.node={self._node_did}", SUBPATH]}
-            for volume in client.volumes(filters=unused)["Volumes"] or ():  # type: ignore[no-untyped-call]
+            for volume in client.volumes(filters=unused)["Volumes"] or ():
                 with suppress(APIError):
-                    client.remove_volume(volume["Name"])  # type: ignore[no-untyped-call]
+                    client.remove_volume(volume["Name"])
 
 
 def _demand_folder(one: Subpath, cause: Cause) -> None:
