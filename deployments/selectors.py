@@ -35,7 +35,7 @@ from deployments.rules.demand import Demand
 from deployments.rules.events import EventKind
 from deployments.rules.machines import apart_warnings
 from deployments.rules.sharing import Level
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import readable
 from node.machine.rules.instances import FIRST
 from node.machine.rules.resources import Resources, sum_of
 
@@ -383,9 +383,9 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
     """Return the warnings about where the allocations of a deployment are."""
     nodes = deployment.ensemble["V1"].get("nodes", {})
     redundant = any(node.get("redundancy") for node in nodes.values())
-    ensemble = ensemble_in(deployment.version_id)
-    found = data_warnings(ensemble) if redundant else []
-    if names := {name for name, spec in ensemble.allocations.items() if feels_rights(spec)}:
+    ensemble = readable(deployment.version_id)
+    found = data_warnings(ensemble) if ensemble and redundant else []
+    if ensemble and (names := {name for name, spec in ensemble.allocations.items() if feels_rights(spec)}):
         rows = (
             deployment.allocations.filter(rights=Rights.TIGHT)
             .select_related("node")

@@ -33,7 +33,7 @@ from deployments.sharing.selectors import colleagues, parties
 from deployments.sharing.teams import own_teams
 from deployments.template.views import beginning, form_of, values_in
 from deployments.translate.allowed import with_one_command
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import readable
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
 from node.machine.rules.ledger import STORED
@@ -81,7 +81,7 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = rows.filter(pk=pk).first()
     if deployment is None:
         return deployment_named(request, pk)
-    context = {
+    context: dict[str, object] = {
         "page": deployment_page(deployment, request.GET.get("event", ""), request.GET.dict()),
         "figures": figures(deployment) if invocation.may(identity, STATS) else None,
         "windows": tuple(WINDOWS),
@@ -95,7 +95,8 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "may_leave": deployment.pk in levels_of(identity),
     }
     if context["may_start"] and deployment.status == states.FAILED and names_allowance(deployment.reasons):
-        context["lacking"] = lacking_in(request, ensemble_in(deployment.version_id), deployment.owner)
+        ensemble = readable(deployment.version_id)
+        context["lacking"] = lacking_in(request, ensemble, deployment.owner) if ensemble else []
     return render(request, "deployments/detail.html", context)
 
 

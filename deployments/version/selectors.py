@@ -26,6 +26,14 @@ def ensemble_in(version_id: UUID) -> Ensemble:
     return ensemble_of(Version.objects.values_list("ensemble", flat=True).get(pk=version_id))
 
 
+def readable(version_id: UUID) -> Ensemble | None:
+    """Return the ensemble of a version, or None if it cannot be read. Such work must still be shown and stopped."""
+    try:
+        return ensemble_in(version_id)
+    except ValueError:
+        return None
+
+
 @lru_cache(maxsize=KEPT)
 def wanted_in(version_id: UUID) -> Mapping[str, Wanted]:
     """Return the allocations of a version, by name."""

@@ -14,7 +14,7 @@ from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED, Ensemble
 from deployments.models import RESTARTING, Allocation
 from deployments.rules.states import AllocationStatus as Status
 from deployments.rules.states import Desired, HealthState
-from deployments.version.selectors import ensemble_in
+from deployments.version.selectors import ensemble_in, readable
 
 _ENDING: Final = Q(desired=Desired.STOP, status=Status.RUNNING)
 
@@ -57,14 +57,15 @@ def stops_later(allocation_id: str) -> bool:
     """
     row = Allocation.objects.filter(_ENDING, pk=allocation_id, leased=False).order_by()
     for name, deployment, version in row.values_list("name", "deployment_id", "deployment__version_id"):
-        if above := _waiting_for(ensemble_in(version), name):
+        if (ensemble := readable(version)) and (above := _waiting_for(ensemble, name)):
             return Allocation.objects.filter(_ENDING, deployment=deployment, name__in=above).exists()
     return False
 
 
 def stopping_after(allocation: Allocation) -> QuerySet[Allocation]:
     """Return the allocations whose stop may have waited for the end of this one."""
-    spec = ensemble_in(allocation.deployment.version_id).allocations.get(allocation.name)
+    ensemble = readable(allocation.deployment.version_id)
+    spec = ensemble.allocations.get(allocation.name) if ensemble else None
     if spec is None or not spec.wait_for:
         return Allocation.objects.none()
     return Allocation.objects.filter(_ENDING, deployment=allocation.deployment_id, node=allocation.node_id)
