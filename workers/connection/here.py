@@ -11,6 +11,7 @@ from deployments.models import Allocation
 from deployments.outside import Unopened
 from workers.executors.base import Execution, Executor, ExecutorError
 from workers.health.connection import NotAnAllocation, bridge_to, socket_on
+from workers.health.listeners import loopback_advice
 
 
 async def connect_here(
@@ -27,6 +28,8 @@ async def connect_here(
         text = f"{allocation} has no network of its own on this node, so its ports cannot be reached"
         raise Unopened("no_network", text) from None
     except ConnectionRefusedError:
+        if advice := await asyncio.to_thread(loopback_advice, executor, execution.execution_id, port):
+            raise Unopened("only_loopback", f"port {port} of {allocation} {advice}") from None
         raise Unopened("port_closed", f"nothing listens on port {port} of {allocation}") from None
     except ExecutorError as fault:
         raise Unopened(

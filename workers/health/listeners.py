@@ -36,7 +36,8 @@ def _address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
 
 def loopback_advice(executor: Executor, execution_id: str, port: int) -> str:
     """Return the words for a port that listens only on its loopback; empty if it does not, or if nobody can tell."""
-    address = only_loopback(_tables(executor, execution_id, int(time.monotonic() / KNOWN_S)), port)
+    tables = _tables(executor, execution_id, int(time.monotonic() / KNOWN_S))  # type: ignore[arg-type]
+    address = only_loopback(tables, port)
     return address and f"listens only on {address} inside its container; let the program listen on 0.0.0.0"
 
 
