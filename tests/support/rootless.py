@@ -28,7 +28,8 @@ BOOT_S = 900
 SETTINGS = r"""
 useradd --create-home --uid 1000 lab
 mkdir -p /var/lib/systemd/linger /etc/systemd/system/user@.service.d; touch /var/lib/systemd/linger/lab
-printf '[Service]\nDelegate=cpu io memory pids\nTimeoutStartSec=infinity\n' > /etc/systemd/system/user@.service.d/all.conf
+printf '[Service]\nDelegate=cpu io memory pids\nTimeoutStartSec=infinity\n' \
+  > /etc/systemd/system/user@.service.d/all.conf
 printf '%s\n' overlay br_netfilter tun veth > /etc/modules-load.d/engine.conf
 printf '[Match]\nName=e*\n[Network]\nAddress=10.9.2.15/24\n' > /etc/systemd/network/one.network
 cat > /etc/systemd/user/rootless.service <<END
