@@ -54,9 +54,6 @@ MEMBERS = {
     "reaches": ("networks", "network_mode"),
     "way-out": ("networks", "network_mode"),
 }
-NOT_YET = {
-    #
-}
 OWN_LABELS = ("com.docker.compose.", "dms.")
 
 Facts = dict[str, Any]
@@ -103,7 +100,7 @@ def silent_differences(service: str, theirs: Facts, ours: Facts, listed: list[st
     found = []
     for key in sorted(theirs.keys() | ours.keys()):
         kind = key.partition(" ")[0]
-        if theirs.get(key) == ours.get(key) or kind in NOT_YET:
+        if theirs.get(key) == ours.get(key):
             continue
         # Compose leaves these to the engine: no limit, and a random host name.
         if key not in theirs and kind in (*LIMITS, "Hostname"):
