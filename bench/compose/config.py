@@ -185,6 +185,8 @@ def _in_one_spelling(key: str, text: str) -> str:
             return str(units.duration_ns(text))
         if key in _SIZES:
             return str(units.quantity(text, SIZES, 1))
+    if key == "external_volumes":
+        return " ".join(sorted(text.split()))
     if key == "devices":
         source, _, target = text.removesuffix(":rwm").partition(":")
         return f"{source}:{target.removeprefix(source).lstrip(':')}"

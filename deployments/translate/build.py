@@ -18,6 +18,7 @@ from deployments.formats.repository import is_address
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.notes import Part
+from deployments.translate.sizing import shared_memory
 from deployments.translate.storage.files import Carried
 from node.image.rules import full_name
 
@@ -84,8 +85,7 @@ def read_build(service: Part, image: str, carried: Carried, environ: Variables[s
             to_allow(build, "network", "host_namespaces")
     if hosts := [f"{name}:{address}" for name, address in _pairs(build, "extra_hosts", {}, ":=").items()]:
         found["extra_hosts"] = hosts
-    if size := build.text("shm_size"):
-        found["shm_size"] = size
+    found |= shared_memory(build)
     found |= {key: True for key in ("pull", "no_cache") if build.true(key)}
     if secrets := _secrets(build, carried):
         found[SECRETS] = secrets

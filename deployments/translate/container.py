@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from deployments.ensemble import units
-from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, LIMITS, SIZES
+from deployments.ensemble.members.container import GRACE, GRACE_MAX_S, LIMITS
 from deployments.ensemble.names import is_host_name
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.translate.allowed import to_allow
 from deployments.translate.notes import Part
+from deployments.translate.sizing import shared_memory
 
 # Members that are called and written as in compose.
 _TEXTS = ("platform", "domainname", "mac_address", "oom_score_adj", "pids_limit")
@@ -24,11 +25,7 @@ def read_container(service: Part, label_files: dict[str, str]) -> dict[str, Any]
     found: dict[str, Any] = {"init": service.true("init")}
     if service.true("read_only"):
         found["read_only"] = True
-    if text := service.text("shm_size"):
-        try:
-            found["shm_size"] = units.quantity(text, SIZES, 1)
-        except units.UnitFault as fault:
-            service.lost("shm_size", str(fault), "such as 512m")
+    found |= shared_memory(service)
     if folders := service.texts("tmpfs"):
         found["tmpfs"] = folders
     if limits := _ulimits(service):

@@ -126,12 +126,25 @@ def _cores(text: str) -> str | None:
     return f"{rounded.normalize():f}"
 
 
-def _size(text: str) -> str | None:
+def shared_memory(part: Part) -> dict[str, int]:
+    """Return the member `shm_size` of a service or a build, in bytes."""
+    text = part.text("shm_size")
+    if amount := _bytes(text):
+        return {"shm_size": amount}
+    if text not in ("", "0"):
+        part.lost("shm_size", f"{text[:40]!r} is no size", "such as 512m")
+    return {}
+
+
+def _bytes(text: str) -> int:
+    """Return a size as compose reads it, or 0. Its `gb` is 1024 times its `mb`, unlike that of an ensemble."""
     match = _BYTES.fullmatch(text.strip())
-    if match is None:
-        return None
-    amount = int(Decimal(match[1]) * 1024 ** _POWERS[match[2].lower()])
-    if not 0 < amount < 1 << 60:
+    amount = int(Decimal(match[1]) * 1024 ** _POWERS[match[2].lower()]) if match else 0
+    return amount if amount < 1 << 60 else 0
+
+
+def _size(text: str) -> str | None:
+    if not (amount := _bytes(text)):
         return None
     for unit, factor in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
         if amount % factor == 0:

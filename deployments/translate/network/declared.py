@@ -43,6 +43,7 @@ def read_declared(top: Part) -> dict[str, Network]:
 def _network(name: str, one: Part) -> Network:
     if isinstance(one.take("external"), Mapping) or one.true("external"):
         one.lost("external", f"a network of the deployment takes its place: {_APART}")
+        one.take("name")  # it only says which network is meant
     if one.text("driver") not in ("", "bridge"):
         one.lost("driver", "network drivers: a bridge takes its place")
     if one.true("attachable"):

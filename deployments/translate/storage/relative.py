@@ -113,7 +113,8 @@ class Relative:
 
     def _volume(self, row: Row, holder: Near) -> bool:
         """Mount the volume of a folder, and say whether it begins with files."""
-        options = {"read_only": row.read_only, "subpath": holder.between, "stands_for": holder.source or "."}
+        folder = holder.source.rstrip("/") or "."
+        options = {"read_only": row.read_only, "subpath": holder.between, "stands_for": folder}
         volume = {"type": "local", "src": self.name(holder.source), "mount_destination": row.target}
         self.volumes.append(volume | {key: value for key, value in options.items() if value})
         if digest := self.carried.packed(holder.source):

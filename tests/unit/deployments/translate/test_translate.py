@@ -343,7 +343,7 @@ services:
 
 def test_a_container_behaves_as_with_compose() -> None:
     done = service(
-        """shm_size: 512m
+        """shm_size: 512mb
 stop_grace_period: 1m30s
 stop_signal: SIGINT
 read_only: true

@@ -26,7 +26,7 @@ services:
     <<: *service
     init: true
     read_only: true
-    shm_size: 16m
+    shm_size: 16mb
     tmpfs: ["/scratch:size=1m"]
     cap_drop: [MKNOD]
     security_opt: ["no-new-privileges:true"]
