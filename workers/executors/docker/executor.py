@@ -224,7 +224,8 @@ class DockerExecutor(Defaults):
             return state.execution(document, remembered=known)
         codes = (state.CATATONIT_CODE,) if self._engine.traits.podman else state.NOT_STARTED_CODES
         if found.cause is Cause.EXIT_CODE and found.exit_code in codes:
-            tail = b"".join(self.logs(execution_id, stream="stderr", tail=1))
+            stream = "stdout" if (document.get("Config") or {}).get("Tty") else "stderr"
+            tail = b"".join(self.logs(execution_id, stream=stream, tail=1))
             return state.not_started(found, document, tail.decode(errors="replace"))
         return found
 

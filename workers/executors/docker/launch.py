@@ -167,7 +167,8 @@ class Launch:
                 environment = self._inspect(container)["Config"].get("Env") or ()
                 scripts = provision.archive(request.scripts, provision.beyond_shells(environment))
                 client.put_archive(container, "/", scripts)
-        if not resumed and (files := request.params.get(FILES)):
+        # The engine refuses even an empty archive for a read-only container.
+        if not resumed and (files := provision.texts_among(request.params.get(FILES) or ())):
             with self._engine.errors("copying the files"):
                 client.put_archive(container, "/", provision.files_archive(files))
         if request.copies and not resumed:

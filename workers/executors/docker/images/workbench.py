@@ -57,7 +57,7 @@ ALSO: Final = ("dns", "dns_search", "dns_opt")
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """What the container of one command has besides its image.
+    """The things that the container of one command has besides its image.
 
     `tmpfs` has the options for each path. `secrets` never enter the log. `grown` returns how many bytes it has added
     to its caches.

@@ -75,13 +75,16 @@ def archive(scripts: Sequence[tuple[str, bytes]], environment: Sequence[str] = (
     return buffer.getvalue()
 
 
+def texts_among(files: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Return the files whose content is in the ensemble. The others are mounted, or copied in parts."""
+    return [file for file in files if not (file.get(BUNDLE) or file.get(URL))]
+
+
 def files_archive(files: Sequence[Mapping[str, Any]]) -> bytes:
     """Return a tar archive to unpack at `/`, with the files that the ensemble puts into the container."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for file in files:
-            if file.get(BUNDLE) or file.get(URL):
-                continue  # mounted, or copied in parts
+        for file in texts_among(files):
             data = file.get("base64")
             body = base64.b64decode(data) if data else str(file.get("content") or "").encode()
             entry = tarfile.TarInfo(str(file["path"]).lstrip("/"))
