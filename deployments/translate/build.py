@@ -115,6 +115,9 @@ def _secrets(build: Part, carried: Carried) -> list[dict[str, str]]:
             name, target = one.text("source"), one.text("target") or one.text("source")
             one.rest(why=dict.fromkeys(("uid", "gid", "mode"), "the Dockerfile says this, in `RUN --mount`"))
         value = carried.shared.get((SECRETS, name)) or {}
+        # The node needs the value itself, also of a file that services get as a bundle.
+        if FILE in value and (text := carried.files(value[FILE])) is not None:
+            value = {"content": text}
         if known := {key: value[key] for key in ("secret", "content") if key in value}:
             found[target] = {"id": target} | known
         elif value:

@@ -15,7 +15,11 @@ from tests.support.services import wait_for
 from tests.support.site import running_site
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
-SERVE = "mkdir /w; cd /sys/fs/cgroup; cat memory.max cpu.max > /w/index.html; exec httpd -f -p 8080 -h /w"
+# A container may use a whole core while it starts, so the page follows the limits.
+SERVE = (
+    "mkdir /w; cd /sys/fs/cgroup; httpd -p 8080 -h /w; "
+    "while :; do cat memory.max cpu.max > /w/new; mv /w/new /w/index.html; sleep 2; done"
+)
 # The guest is emulated, and so takes many times as long for everything.
 PATIENCE_S = 600
 SLOW = {"DMS_DOCKER_TIMEOUT_S": "300", "DMS_DOCKER_PROBE_TIMEOUT_S": "60"}
@@ -40,5 +44,9 @@ def test_a_service_is_limited_checked_and_opened_on_a_rootless_engine():
         found = wait_for(settled, timeout_s=PATIENCE_S, what="a healthy service", every_s=2)
         assert (found["health"], found["attempt"]) == ("healthy", 1), found
         host = urlsplit(site.json("publish", "page", "8080", "--to", "everybody")["address"]).netloc
-        page = httpx.get(site.url, headers={"Host": host}, trust_env=False, timeout=120)
-        assert page.text == f"{64 << 20}\n50000 100000\n"
+
+        def shows_the_limits():
+            page = httpx.get(site.url, headers={"Host": host}, trust_env=False, timeout=120)
+            return page.text == f"{64 << 20}\n50000 100000\n"
+
+        wait_for(shows_the_limits, timeout_s=PATIENCE_S, what="the limits on the page", every_s=2)

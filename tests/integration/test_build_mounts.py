@@ -74,7 +74,7 @@ def test_a_secret_reaches_the_command_but_no_image_no_log_and_no_key(
     def secrets(data: bytes, name: str = "mine") -> dict[str, object]:
         return {"secrets": [{"id": "key", "secret": name, "base64": base64.b64encode(data).decode()}]}
 
-    request = build(text, "sh", "-c", "cat /length; ls /run", build=secrets(value))
+    request = build(text, "sh", "-c", "cat /length; find / -xdev -name secrets", build=secrets(value))
     said, wrote = run(rig, request)
     assert "file ***, variable ***.\n" in said and "secrets" not in wrote and wrote.startswith("21\n")
     image = build.image_of(request)

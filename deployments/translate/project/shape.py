@@ -22,7 +22,8 @@ def of_service(names: str) -> frozenset[str]:
 _NAMED: Final = frozenset(SECTIONS) | of_service("networks depends_on models ulimits build.ulimits")
 # A list of KEY=VALUE means the same as a map here.
 PAIRS: Final = frozenset({"networks.*.labels", "volumes.*.labels"}) | of_service(
-    "annotations environment labels sysctls deploy.labels build.args build.labels build.additional_contexts build.ssh"
+    "annotations environment labels sysctls deploy.labels build.args build.labels build.additional_contexts build.ssh "
+    "pre_start[].environment post_start[].environment pre_stop[].environment"
 )
 # Only these members may be passed over without a note.
 SILENT: Final = (
@@ -32,6 +33,8 @@ SILENT: Final = (
     # Compose does nothing with them on Linux and without Swarm.
     | {"version"}
     | of_service("deploy.labels ports[].mode ports[].name ports[].app_protocol volumes[].consistency")
+    # Hooks run for each copy here, and a note says so where that is not wanted.
+    | of_service("pre_start[].per_replica")
     # It says only which logs `up` prints.
     | of_service("attach")
 )

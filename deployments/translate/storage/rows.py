@@ -57,7 +57,8 @@ def _long(part: Part) -> Row:
             bind.lost("propagation", "mounts that are made later do not appear on the other side")
         if bind.text("create_host_path") and not bind.true("create_host_path"):
             bind.lost("create_host_path", "a missing folder is made all the same")
-        bind.take("selinux")
+        if bind.text("selinux"):
+            bind.lost("selinux", "the files keep their labels")
         bind.rest()
     part.take("consistency")  # it has no effect on Linux
     part.take("tmpfs")  # the whole mount is listed

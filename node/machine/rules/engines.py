@@ -1,4 +1,4 @@
-"""What a container engine can do, and where it differs from the others. The executor and `doctor` both read it here.
+"""Says what a container engine can do, and where it differs from others. The executor and `doctor` both read it here.
 
 Standard library only. The input is what the engine says about itself at /version and /info.
 """

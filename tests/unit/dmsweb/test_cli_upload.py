@@ -12,7 +12,6 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.ensemble.parts import for_release
 from deployments.formats.bundle import digest_of, unframed
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.formats.ignore import Ignored
@@ -192,8 +191,10 @@ def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.Ca
     assert not capfd.readouterr().err
 
 
-def test_a_short_text_has_its_time_except_for_earlier_releases(project: Path) -> None:
+def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
-    for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
-        (file,) = for_release(ensemble, version).allocations["web"].execution.params["files"]
-        assert file.get("modified") == time
+    (file,) = ensemble.allocations["web"].execution.params["files"]
+    assert b'"modified":"1700000000.25"' in b"".join(
+        path.read_bytes() for path in (project / "store").rglob("*") if path.is_file()
+    )
+    assert file["bundle"] == scan(project / "app" / "main.py", dated=True, owned=True).digest

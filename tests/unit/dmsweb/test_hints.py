@@ -29,6 +29,7 @@ OF_ANOTHER = {
     "--node": "volume delete",
     "--owner": "volume delete",
     "--profile": "translate",
+    "--pull": "apply",
 }
 
 
@@ -119,7 +120,7 @@ def test_every_option_that_a_hint_names_alone_is_one_of_its_verb() -> None:
     for path, text in said():
         if not path.startswith(ROOMS[:3]) or "./dms" in text or not re.match(r"\w+ .*--[a-z]", text):
             continue
-        for option in OPTION.findall(text):
+        for option in OPTION.findall(text.replace("RUN --mount", "")):
             verbs = (OF_ANOTHER[option],) if option in OF_ANOTHER else DEPLOY
             wrong += [
                 f"{path}: {text[:80]!r}: {verb} has no {option}"

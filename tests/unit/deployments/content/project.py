@@ -41,7 +41,9 @@ def pack(folder, keep):
     luggage = Luggage()
     text = converted([str(folder / "compose.yaml")], folder, luggage=luggage).text
     for (place, _, _), packed in luggage._found.items():
-        later = {key: getattr(packed, key) for key in ("dated", "owned") if hasattr(packed, key)}
+        later = {}
+        if hasattr(packed, "for_image"):
+            later = {"dated": not packed.for_image, "owned": packed.owned, "for_image": packed.for_image}
         scan(place, keep, ignored=packed.ignored, **later)
     return text
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from deployments.bids.rules.request import Requested
 from deployments.change.rules.members import members_between
 from deployments.ensemble.secrets import build_values, filled, named_in
@@ -25,8 +27,12 @@ secrets:
 """
 
 
+class WithSecret(Sources):
+    kinds: ClassVar = Sources.kinds | {"./npmrc": "file"}
+
+
 def test_the_node_gets_each_secret_by_its_id() -> None:
-    done = translate(TEXT, environ={"TOKEN": "a ${b}"}, files={"./npmrc": "line\n"}.get, beside=Sources())
+    done = translate(TEXT, environ={"TOKEN": "a ${b}"}, files={"./npmrc": "line\n"}.get, beside=WithSecret())
     params = spec(done, "web").execution.params
     assert named_in(params) == {"pip"}
     on_node = filled(params, {"pip": b"\xff"})

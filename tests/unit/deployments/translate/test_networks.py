@@ -116,7 +116,7 @@ def test_every_member_that_is_not_carried_over_is_listed():
     place = {"ipv6_address": "fd00::5", "link_local_ips": ["169.254.8.8"], "mac_address": "02:42:ac:11:00:03"}
     place |= {"driver_opts": {"a": "b"}, "priority": 1, "gw_priority": 1, "interface_name": "x"}
     assert listed(project({"n": network | {"ipam": ipam}}, web={"networks": {"n": place}})) == {
-        *(f"networks.n.{key}" for key in network),
+        *(f"networks.n.{key}" for key in network if key != "name"),  # the note on `external` covers it
         *(
             f"networks.n.ipam.{key}"
             for key in ("driver", "options", "config[0].subnet", "config[1].aux_addresses", "config[2]")

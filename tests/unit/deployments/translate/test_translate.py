@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import posixpath
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -200,7 +201,7 @@ def test_volumes() -> None:
 def test_a_volume_without_a_name_is_one_wherever_a_volume_can_be() -> None:
     done = service("volumes: [/a/, /a, {type: volume, target: /b}, /dev/shm, /]")
     assert spec(done).execution.params["unnamed_volumes"] == ["/a", "/b"]
-    assert list(lost(done)) == ["services.web.volumes[3]", "services.web.volumes[4]"]
+    assert list(lost(done)) == [f"services.web.volumes[{row}]" for row in (1, 3, 4)]
 
 
 def test_a_folder_that_is_only_read_needs_no_more_than_that() -> None:
@@ -425,16 +426,19 @@ class Packs:
     def modified(self, name: str) -> str:
         return ""
 
+    def real(self, name: str) -> str:
+        return posixpath.normpath(f"/project/{name}")
+
     def packed(self, name: str) -> str:
         return hashlib.sha256(name.encode()).hexdigest()
 
 
-def test_what_is_no_short_text_travels_in_parts() -> None:
+def test_mounted_files_and_folders_travel_in_parts() -> None:
     volumes = '["./run:/run.sh", "./bin:/a/bin", "./bin:/b/bin:ro", "./site:/www:ro", "./config:/config"]'
     done = service(f"volumes: {volumes}", files={"./run": "#!/bin/sh"}.get, beside=Packs())
     packed = Packs().packed
     assert spec(done).execution.params["files"] == [
-        {"path": "/run.sh", "content": "#!/bin/sh", "mode": "0755"},
+        {"path": "/run.sh", "bundle": packed("./run"), "read_only": False},
         {"path": "/a/bin", "bundle": packed("./bin"), "read_only": False},
         {"path": "/b/bin", "bundle": packed("./bin")},
         {"path": "/www", "bundle": packed("./site")},
@@ -442,7 +446,8 @@ def test_what_is_no_short_text_travels_in_parts() -> None:
     ]
     # A folder that the service may change is a volume, which begins with the files.
     assert [volume.mount_destination for volume in spec(done).volumes] == ["/config"]
-    (note,) = done.not_carried
+    *copies, note = done.not_carried
+    assert ["own copy" in one.message for one in copies] == [True, True]
     assert "begins with its files" in note.message
     # A site of an earlier release would run it without its files.
     assert done.ensemble is not None and "bundles" in Requested.of(done.ensemble).later_features
