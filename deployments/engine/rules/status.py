@@ -113,7 +113,8 @@ def _with_standbys(facts: Facts, now: datetime) -> Standing:
 def _placed(facts: Facts, now: datetime) -> Standing:
     """Return the status once everything has a place."""
     restless, trouble = facts.trouble.restless, facts.trouble.text
-    if facts.launching or facts.status is Status.UPDATING:
+    # A version that replaces nothing ends its update at once, also before anything has started.
+    if facts.launching or facts.status in (Status.UPDATING, Status.COMMITTING):
         # Programs see Provisioning even if the first report says that everything runs.
         if facts.status is Status.COMMITTING or _starting(facts, now):
             again = facts.status in TERMINAL

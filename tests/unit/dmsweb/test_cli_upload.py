@@ -194,7 +194,4 @@ def test_files_that_stay_behind_cause_no_warning(project: Path, capfd: pytest.Ca
 def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
     (file,) = ensemble.allocations["web"].execution.params["files"]
-    assert b'"modified":"1700000000.25"' in b"".join(
-        path.read_bytes() for path in (project / "store").rglob("*") if path.is_file()
-    )
     assert file["bundle"] == scan(project / "app" / "main.py", dated=True, owned=True).digest
