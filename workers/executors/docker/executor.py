@@ -222,12 +222,16 @@ class DockerExecutor(Defaults):
                 return state.execution(document, ran_out_of_memory=True)
         if remembered is None and (known := causes.with_engine(self._engine, found, state.kind(document))):
             return state.execution(document, remembered=known)
-        codes = (state.CATATONIT_CODE,) if self._engine.traits.podman else state.NOT_STARTED_CODES
+        codes = (*state.NOT_STARTED_CODES, *((state.CATATONIT_CODE,) if self._engine.traits.podman else ()))
         if found.cause is Cause.EXIT_CODE and found.exit_code in codes:
             stream = "stdout" if (document.get("Config") or {}).get("Tty") else "stderr"
             tail = b"".join(self.logs(execution_id, stream=stream, tail=1))
-            return state.not_started(found, document, tail.decode(errors="replace"))
+            return self._not_started(found, document, tail.decode(errors="replace"))
         return found
+
+    def _not_started(self, found: Execution, document: Mapping[str, Any], last_error: str) -> Execution:
+        """Return the execution as `start_failed` if its last line says that its program never ran."""
+        return state.not_started(found, document, last_error)
 
     def executions(self, node_did: str) -> list[Execution]:
         """Return all executions with the node's label. Running and ended ones come without times and causes.

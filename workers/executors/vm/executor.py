@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from dataclasses import replace
 from functools import cached_property
+from typing import Any
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.ensemble.members.machine import KVM, UEFI
@@ -99,10 +100,11 @@ class VmExecutor(DockerExecutor):
     def rescue_volumes(self, execution_id: str, unnamed: Unnamed, alive: Callable[[], None]) -> None:
         """Do nothing: a guest's disk goes with its attempt, unless the ensemble mounts a volume for it."""
 
-    def _not_started(self, execution_id: str) -> tuple[Cause, str] | None:
+    def _not_started(self, found: Execution, document: Mapping[str, Any], last_error: str) -> Execution:
         """Return `start_failed` with the reason that `start-guest` gives when it cannot make a disk."""
-        tail = b"".join(self.logs(execution_id, stream="stderr", tail=1)).decode(errors="replace")
-        return (Cause.START_FAILED, tail.removeprefix("dms: ").strip()) if tail.startswith("dms: ") else None
+        if not last_error.startswith("dms: "):
+            return found
+        return replace(found, cause=Cause.START_FAILED, detail=last_error.removeprefix("dms: ").strip())
 
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing: the executor `docker` looks after the networks, which both use."""
