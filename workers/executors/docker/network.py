@@ -313,6 +313,12 @@ class Networks:
             else:
                 self._created(name, labels, pool, internal=internal)
 
+    @contextmanager
+    def none_in_making(self) -> Iterator[None]:
+        """Keep the node from making networks. The engine sets the route of a new one before it lists it."""
+        with locked(self._turn):
+            yield
+
     def _create(self, label: str) -> None:
         """Create a usual network unless it exists. The caller has the turn."""
         self._create_anywhere(self._named(label), {f"{LABEL}.deployment": label})

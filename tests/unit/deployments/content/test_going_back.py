@@ -26,7 +26,8 @@ FIRST = Ran("sha256:first", ("registry.example.org/db:17@sha256:1",))
 
 
 def files(project: Project) -> set[str]:
-    return set(bundles_of(project.serving("web").workload.execution.params))
+    specs = (project.serving(name).workload.execution.params for name in ("web", "db"))
+    return {digest for params in specs for digest in bundles_of(params)}
 
 
 def cancel(project: Project) -> None:

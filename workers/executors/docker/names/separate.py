@@ -144,7 +144,8 @@ class Bridges:
         listed = self._engine.client().networks()
         if any(one["Name"] == bridge.name for one in listed):
             return []
-        needed = routes.needed_here() if self._engine.is_local else ()
+        with self._networks.none_in_making():
+            needed = routes.needed_here() if self._engine.is_local else ()
         # The second list has a bridge that came while the routes were read, the first one a bridge that went.
         listed, before = self._engine.client().networks(), listed
         if route := routes.captured(
