@@ -208,7 +208,6 @@ class Part:
         self,
         *,
         why: dict[str, str] | None = None,
-        silent: frozenset[str] = frozenset(),
         known: frozenset[str] = frozenset(),
     ) -> None:
         """Note all members that were not taken as not carried over. One that is not `known` is a mistake."""
@@ -218,7 +217,7 @@ class Part:
                 self.taken.add(key)
                 self._unknown(key, known)
                 continue
-            if key in self.taken or key in silent or key.startswith("x-"):
+            if key in self.taken or key.startswith("x-"):
                 continue
             empty = node.value is None if isinstance(node, Scalar) else not node.items
             if empty or below(general_of(self.path), key) in SILENT:

@@ -233,7 +233,7 @@ def read_mounts(
             relative.add(row)
         elif row.kind == "volume" and not row.source:
             unnamed += _unnamed(row, notes)
-        elif source := _source(row, row.path, row.mark, sources):
+        elif source := _source(row, sources):
             volumes.append(_volume(row, source))
     for volume in volumes:
         if formerly := sources.formerly.get(volume["src"]):
@@ -278,8 +278,8 @@ def _volume(row: Row, source: str) -> dict[str, Any]:
     return volume | {key: value for key, value in options.items() if value}
 
 
-def _source(mount: Row, path: str, mark: Mark, sources: Sources) -> str | None:
-    notes = sources.notes
+def _source(mount: Row, sources: Sources) -> str | None:
+    notes, path, mark = sources.notes, mount.path, mount.mark
     if mount.kind == "volume":
         return sources.named(mount.source)
     if mount.kind != "bind":

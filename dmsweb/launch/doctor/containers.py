@@ -72,7 +72,7 @@ def engine_folder() -> Path | None:
 
 def abilities() -> Check | None:
     """Say what the engine cannot do; None if there is nothing, or no engine on this machine."""
-    if urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix":
+    if _is_remote():
         return None
     try:
         lacks = Traits.of(ask(engine_socket(), "/version"), {}).cannot.values()
@@ -137,7 +137,7 @@ def _answers(path: str) -> Check:
 
 def limits() -> Check | None:
     """Say which limits of an allocation the engine cannot apply; None without an engine on this machine."""
-    if urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix":
+    if _is_remote():
         return None
     try:
         refused = _refused(engine_socket())
@@ -150,7 +150,7 @@ def limits() -> Check | None:
 
 def networks() -> Check | None:
     """Say that the site reaches containers through the engine; None where it reaches their bridges itself."""
-    if urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix":
+    if _is_remote():
         return None
     try:
         facts, bridge = ask(engine_socket(), "/info"), ask(engine_socket(), "/networks/bridge")
@@ -165,6 +165,10 @@ def networks() -> Check | None:
     else:
         return None
     return Check("networks", True, f"{why}, so health checks and Open go through its API, which is slower")
+
+
+def _is_remote() -> bool:
+    return urlsplit(os.environ.get("DOCKER_HOST", "unix:")).scheme != "unix"
 
 
 def _link_is_missing(name: str | None) -> bool:

@@ -118,11 +118,6 @@ class Engine:
             return self._client
 
     @property
-    def is_podman(self) -> bool:
-        """Say whether the engine is Podman. Only valid after `client` has been called."""
-        return self.traits.podman
-
-    @property
     def is_local(self) -> bool:
         """Say whether the engine sees the folders of this machine. Only valid after `client` has been called."""
         return self.address.startswith("unix://")

@@ -257,7 +257,7 @@ class Workbench:
             pids_max=NUMBERS.container_pids_max,
             log_max_bytes=NUMBERS.log_max_bytes,
             host_config={},
-            log_driver="json-file" if self._engine.is_podman else "local",
+            log_driver=self._engine.traits.log_driver,
             ram_total_bytes=psutil.virtual_memory().total,
         )
         document = provision.container(bare, surroundings, entrypoint=command)

@@ -110,8 +110,7 @@ class Tunnels:
         try:
             client.create_container_from_config(document, name)  # type: ignore[no-untyped-call]
         except APIError as error:
-            # Another process has created it. Podman says so with 500.
-            if error.status_code != HTTPStatus.CONFLICT and "already in use" not in str(error):
+            if error.status_code != HTTPStatus.CONFLICT:  # another process has created it
                 raise
         with suppress(APIError):  # the next command in it shows whether it runs
             client.start(name)

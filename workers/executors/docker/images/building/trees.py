@@ -20,6 +20,7 @@ from deployments.formats.archives import BUFFER_BYTES, opened
 from deployments.formats.entries import FILE, FOLDER, LINK, Entry, leaves, text_of
 from deployments.formats.ignore import Patterns
 from workers.executors.base import Cause, Context
+from workers.executors.docker.dialects.podman import facts_of
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.building.layer import new_entry
 from workers.executors.docker.rules.container import GO_FOLDER
@@ -112,9 +113,9 @@ class ImageTree:
                     facts = json.loads(base64.b64decode(response.headers["X-Docker-Container-Path-Stat"]))
             except NotFound:
                 return None
-        link = str(facts.get("linkTarget") or "")
-        # Podman names a target for every file, and tells the mode of the target for a link.
-        return Found(link=link) if link not in ("", path) else Found(folder=bool(facts["mode"] & GO_FOLDER))
+        link = facts_of(path, facts)["linkTarget"]
+        # Podman tells the mode of the target for a link.
+        return Found(link=link) if link else Found(folder=bool(facts["mode"] & GO_FOLDER))
 
     def walk(self, path: str) -> Generator[Item]:
         """Yield what lies at a path, and all below it."""
