@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -12,6 +13,8 @@ import pytest
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble import parse
+from deployments.ensemble.parts import for_release
 from deployments.formats.bundle import digest_of, unframed
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.formats.ignore import Ignored
@@ -195,3 +198,15 @@ def test_a_mounted_file_travels_with_its_time(project: Path) -> None:
     ensemble = translated(project, "volumes: ['./app/main.py:/main.py:ro']")
     (file,) = ensemble.allocations["web"].execution.params["files"]
     assert file["bundle"] == scan(project / "app" / "main.py", dated=True, owned=True).digest
+
+
+def test_a_short_text_has_its_time_except_for_earlier_releases() -> None:
+    file = {"path": "/main.py", "content": "print(1)", "modified": "1700000000.25"}
+    resources = {"cpu": {"cores": 1}, "ram": {"size": 1}, "disk": {"size": 1}}
+    execution = {"type": "docker", "image": "x", "files": [file]}
+    one = {"type": "task", "executor": "docker", "resources": resources, "execution": execution}
+    tree = {"version": "V1", "allocations": {"one": one}, "nodes": {"here": {"allocations": ["one"]}}}
+    ensemble = parse(json.dumps(tree)).required()
+    for version, time in (("0.3.0", "1700000000.25"), ("0.2.0", None)):
+        (sent,) = for_release(ensemble, version).allocations["one"].execution.params["files"]
+        assert sent.get("modified") == time
