@@ -46,7 +46,8 @@ services:
     expose: ["9000"]
     extra_hosts: {one.test: 127.0.0.7, two.test: [127.0.0.8, 127.0.0.9]}
     deploy: {resources: {limits: {cpus: "0.25", memory: 48m, pids: 40}}}
-    command: [sh, -c, "hostname; grep ^127.*test /etc/hosts | sort"]
+    # It stays up, because a container gets its limit of processor time just after its start.
+    command: [sh, -c, "hostname; grep ^127.*test /etc/hosts | sort; echo end; exec sleep 600"]
   alone:
     <<: *service
     network_mode: none
