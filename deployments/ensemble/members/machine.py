@@ -38,6 +38,8 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 # The same with its owner before it, if it is to be that of another person.
 FULL_NAME: Final = re.compile(rf"(?:[\w@+][\w.@+:-]{{0,159}}/)?{NAME.pattern}")
 KERNEL_ARGS = "kernel_args"
+# Without arguments, a guest of Firecracker ends when it reboots, and reboots when its kernel panics.
+FIRECRACKER_ARGS: Final = "console=ttyS0 reboot=k panic=1"
 # Ask for a node that runs guests on its own processor.
 KVM: Final = "kvm"
 # Ask for UEFI, and for a node that has this firmware.
@@ -152,7 +154,9 @@ def first_disk_bytes(disk_bytes: int, params: Mapping[str, Any]) -> int:
 def read_firecracker(execution: Fields) -> dict[str, Any]:
     """Return the parameters of the executor `vm` for an execution in the words of Firecracker."""
     params = read_machine(execution)
-    if IMAGE in params and KERNEL in params and "root=" not in params.get(KERNEL_ARGS, ""):
-        # Firecracker tells this the kernel by itself.
-        params[KERNEL_ARGS] = f"{params.get(KERNEL_ARGS) or 'console=ttyS0'} root=/dev/vda rw"
+    if KERNEL in params:
+        params[KERNEL_ARGS] = params.get(KERNEL_ARGS) or FIRECRACKER_ARGS
+        if IMAGE in params and "root=" not in params[KERNEL_ARGS]:
+            # Firecracker tells this the kernel by itself.
+            params[KERNEL_ARGS] += " root=/dev/vda rw"
     return params

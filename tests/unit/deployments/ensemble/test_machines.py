@@ -57,9 +57,25 @@ def test_the_words_of_firecracker_mean_a_virtual_machine() -> None:
     assert (spec.executor, spec.execution.type) == ("vm", "vm")
     params = dict(spec.execution.params)
     assert (params["image"], params["kernel_image"]) == ("/k/disk.raw", "/k/vmlinux")
-    assert params["kernel_args"] == "console=ttyS0 root=/dev/vda rw"
+    assert params["kernel_args"] == "console=ttyS0 reboot=k panic=1 root=/dev/vda rw"
     assert params["mmds_message"] == '{"role": "db"}'
     assert parse(json.dumps(ensemble_document(parsed.required()))).required() == parsed.required()
+
+
+@pytest.mark.parametrize(
+    ("given", "arguments"),
+    [
+        ({"image": None}, "console=ttyS0 reboot=k panic=1"),
+        ({"kernel_args": "quiet"}, "quiet root=/dev/vda rw"),
+        ({"kernel_args": "root=/dev/vda1"}, "root=/dev/vda1"),
+    ],
+)
+def test_a_kernel_gets_the_default_arguments_of_firecracker_unless_it_has_its_own(
+    given: dict[str, str | None], arguments: str
+) -> None:
+    execution = {"type": "firecracker", "kernel_image": "/k/vmlinux"} | given
+    spec = parse(ensemble(execution, executor="firecracker")).required().allocations["a"]
+    assert spec.execution.params["kernel_args"] == arguments
 
 
 def test_an_image_can_come_from_the_web() -> None:
