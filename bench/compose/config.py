@@ -111,8 +111,9 @@ def _only_in(one: Translation, other: Translation) -> list[Problem]:
     """Return the notes of one translation about members of services and sections that the other does not list."""
 
     def member(note: Problem) -> list[str]:
-        # The print has a `depends_on` for each link.
-        return re.sub(r"\[\d+\]", "", note.path).replace(".links", ".depends_on").split(".")[:3]
+        steps = re.sub(r"\[\d+\]", "", note.path).split(".")
+        # The print has a `depends_on` with `restart` for each of these, whose own notes name the restart.
+        return [*steps[:2], "depends_on"] if steps[2:3] in (["links"], ["ipc"], ["pid"]) else steps[:3]
 
     known = [member(note) for note in other.not_carried]
     return [note for note in one.not_carried if member(note) not in known]

@@ -19,6 +19,7 @@ from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
 from deployments.translate.emit import header, least_bytes, lines
+from deployments.translate.network.container_names import add_container_names
 from deployments.translate.network.joined import Networks, join_networks
 from deployments.translate.notes import (
     LEFT_OUT,
@@ -143,6 +144,7 @@ def _translated(
             list_unread(node, section, notes)
     if notes.errors:
         return _refused(notes, notes.errors)
+    add_container_names(services, plain, notes)
     made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
     if notes.errors:
         return _refused(notes, notes.errors)

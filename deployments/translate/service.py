@@ -219,7 +219,8 @@ def _note_sharing(service: Part) -> None:
             continue
         if key == "network_mode" and (text == NO_NETWORK or text.startswith(("service:", "container:"))):
             continue  # `assemble` knows the names of the others
-        service.lost(key, WHY["network_mode"] if key == "network_mode" else f"sharing {key}")
+        shared = f"sharing {key}, and restarting together with the other container"
+        service.lost(key, WHY["network_mode"] if key == "network_mode" else shared)
     if service.rows("links"):
         service.lost("links", "the names work, but it does not restart together with the linked services")
     for key in ("uts", "userns_mode", "cgroup"):

@@ -34,10 +34,12 @@ def read_depends_on(service: Part) -> dict[str, Wait]:
         return {row.text: Wait(STARTED, row.mark) for row in service.scalars(DEPENDS_ON)}
     listed = service.part(DEPENDS_ON)
     assert listed is not None
-    return {name: _wait(listed, name) for name in listed.node.items}
+    mode = service.text("network_mode")
+    return {name: _wait(listed, name, follows=mode == SHARED_NETWORK + name) for name in listed.node.items}
 
 
-def _wait(listed: Part, name: str) -> Wait:
+def _wait(listed: Part, name: str, *, follows: bool) -> Wait:
+    """Read one entry. A service `follows` the one whose network it has: it restarts with it anyway."""
     one = listed.part(name)
     if one is None:
         return Wait(STARTED, listed.mark(name))
@@ -45,7 +47,7 @@ def _wait(listed: Part, name: str) -> Wait:
     if said not in CONDITIONS:
         hint = f"one of: {', '.join(CONDITIONS)}"
         one.lost("condition", f"the condition {said[:40]!r} is none of compose's", hint)
-    if one.true("restart"):
+    if one.true("restart") and not follows:
         one.lost("restart", "restarting with the other service: write `failure_recovery: rest_for_one`")
     required = not one.text("required") or one.true("required")
     return Wait(CONDITIONS.get(said, STARTED), listed.mark(name), required)

@@ -11,9 +11,8 @@ from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.formats.entries import PATH_MAX
 from deployments.translate.notes import Notes, Part
 
-_FREE_OPTIONS = frozenset(
-    {"rw", "ro", "z", "Z", "nocopy", "consistent", "cached", "delegated", "rprivate", ""}
-)
+_FREE_OPTIONS = frozenset({"rw", "ro", "nocopy", "consistent", "cached", "delegated", "rprivate", ""})
+_UNLABELLED = "the files keep their SELinux labels"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +57,7 @@ def _long(part: Part) -> Row:
         if bind.text("create_host_path") and not bind.true("create_host_path"):
             bind.lost("create_host_path", "a missing folder is made all the same")
         if bind.text("selinux"):
-            bind.lost("selinux", "the files keep their labels")
+            bind.lost("selinux", _UNLABELLED)
         bind.rest()
     part.take("consistency")  # it has no effect on Linux
     part.take("tmpfs")  # the whole mount is listed
@@ -84,7 +83,12 @@ def _short(notes: Notes, path: str, item: Tree) -> Row | None:
         return Row(path, item.mark, "volume", "", pieces[0])
     source, options = pieces[0], pieces[2].split(",") if len(pieces) == 3 else []
     for option in options:
-        if option not in _FREE_OPTIONS:
+        if option in ("z", "Z"):
+            notes.lost(path, item.mark, f"the option {option}: {_UNLABELLED}")
+        elif option not in _FREE_OPTIONS:
             notes.lost(path, item.mark, f"the option {option[:40]}")
+    if len(source) == 1 and source.isalpha():
+        said = f"{source} is the name of a volume here; compose takes it for a drive of Windows"
+        notes.lost(path, item.mark, said, "write a longer name, or a relative folder")
     kind = "bind" if source.startswith(("/", ".", "~")) or "/" in source else "volume"
     return Row(path, item.mark, kind, source, pieces[1], "ro" in options, nocopy="nocopy" in options)

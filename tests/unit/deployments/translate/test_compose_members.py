@@ -283,6 +283,10 @@ def web(members: str, root: str = "") -> Translation:
         ("pull_policy: daily", "pull_policy"),
         ("ports: ['20001-20009:80']", "ports[0]"),
         ("links: [db]", "links"),
+        ("volumes: ['data:/x:z']", "volumes[0]"),
+        ("volumes: ['data:/x:ro,Z']", "volumes[0]"),
+        ("volumes: ['a:/x']", "volumes[0]"),
+        ("depends_on: {db: {restart: true}}", "depends_on.db.restart"),
         ("depends_on: {db: {condition: service_started, later: 1}}", "depends_on.db.later"),
         ("ulimits: {nofile: {soft: 1, hard: 2, later: 3}}", "ulimits.nofile.later"),
         ("healthcheck: {disable: true, later: 1}", "healthcheck.later"),
@@ -305,6 +309,33 @@ def test_a_value_without_a_counterpart_is_listed_once(members: str, path: str) -
 def test_each_form_that_compose_takes_is_read(members: str, key: str, value: object) -> None:
     done = web(members)
     assert done.ensemble and done.ensemble.allocations["web"].execution.params[key] == value
+
+
+def test_restarting_with_the_owner_of_the_network_is_not_listed() -> None:
+    assert not web("network_mode: 'service:db', depends_on: {db: {restart: true}}").not_carried
+
+
+@pytest.mark.parametrize(
+    ("members", "aliases"),
+    [
+        ("environment: {URL: 'postgres://shop-db-1:5432'}", ["shop-db-1"]),
+        ("command: ping shop-db-1", ["shop-db-1"]),
+        ("healthcheck: {test: ping shop-db-1}", ["shop-db-1"]),
+        ("configs: [upstream]", ["shop-db-1"]),
+        ("command: ping db shop-db-10 other-db-1", []),
+    ],
+)
+def test_a_service_has_the_name_of_its_container_if_the_project_uses_it(
+    members: str, aliases: list[str]
+) -> None:
+    done = web(members, "configs: {upstream: {content: 'server shop-db-1;'}}")
+    assert done.ensemble
+    assert list(done.ensemble.allocations["db"].execution.params.get("network_aliases", ())) == aliases
+
+
+def test_the_container_name_of_a_copy_is_listed() -> None:
+    (note,) = web("scale: 2, command: ping shop-web-2").not_carried
+    assert (note.path, note.hint) == ("services.web", "write web-2")
 
 
 def test_the_old_form_of_an_external_volume_names_it_and_finds_the_former_data() -> None:
