@@ -37,13 +37,15 @@ class Real(http.client.HTTPConnection):
 
 
 class Handler(BaseHTTPRequestHandler):
-    """Passes requests on, and refuses CPU quotas and ulimits as engines do that cannot set them."""
+    """Passes requests on, and refuses CPU quotas and high ulimits as engines do that cannot set them."""
 
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         options = json.loads(body)["HostConfig"] if "/containers/create" in self.path else {}
+        if all(limit["Hard"] <= 1024 for limit in options.get("Ulimits") or ()):
+            options.pop("Ulimits", None)
         for option in REFUSED.keys() & options.keys():
             self._answer(400, json.dumps({"message": REFUSED[option]}).encode())
             return
@@ -120,3 +122,15 @@ def test_an_engine_that_may_not_raise_limits_runs_containers(rig: Rig, tmp_path:
         found = docker.start(rig.request("sleep", "600", type="service", params={"ulimits": many}))
         assert found.state is State.RUNNING
         assert "cannot limit `ulimits`: those of the engine hold" in found.notes[1]
+
+
+def test_refused_ulimits_do_not_take_those_of_the_next_container(rig: Rig, tmp_path: Path) -> None:
+    with limited(tmp_path / "engine.sock", CpuCfsQuota=False) as engine:
+        docker = DockerExecutor(rig.node, rig.home, engine=engine)
+        for files in (262144, 600):
+            params = {"ulimits": {"nofile": {"soft": files, "hard": files}}}
+            docker.start(rig.request("sleep", "600", type="service", params=params))
+        client = engine.client()
+        listed = client.containers(filters={"label": f"dms.node={rig.node}"})
+        given = (client.inspect_container(one["Id"])["HostConfig"]["Ulimits"] or () for one in listed)
+        assert [limit["Hard"] for limits in given for limit in limits] == [600]

@@ -90,6 +90,7 @@ class Launch:
         self._asked: dict[str, Any] = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
         self._nano_cpus = 0  # the limit that the container gets after its start
+        self._refused: frozenset[str] = frozenset()  # the limits that the engine refused to this container
         self._seated: Seat | None = None  # its place in the deployment's networks, if it has one
 
     def run(self) -> None:
@@ -100,10 +101,11 @@ class Launch:
             self._run()
         except ExecutorError as error:
             # Not every engine says beforehand which limits it cannot apply.
-            missing = refused(error.detail) - self._engine.lacks
+            missing = refused(error.detail) - self._refused
             if not missing:
                 raise
             self._engine.lacks |= missing
+            self._refused |= missing
             self.run()
 
     def _run(self) -> None:
@@ -291,7 +293,8 @@ class Launch:
         if of_nvidia or asks:
             searched = self._searched() if of_nvidia and not toolkit else None
             document["Env"] = nvidia.environment(document["Env"], of_nvidia, searched=searched)
-        lacks = self._engine.lacks - (set() if request.params.get("ulimits") else {"Ulimits"})
+        # An engine that refused the ulimits of another container may well set lower ones.
+        lacks = (self._engine.lacks - {"Ulimits"}) | self._refused
         if request.params.get(KEEP):
             document["Labels"][provision.KEPT] = fingerprint(
                 request, "" if self._seated else network, self._bind_address, surroundings.host_config
