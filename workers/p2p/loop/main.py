@@ -157,6 +157,8 @@ async def _host(
         if not parts.host.get_network().listeners:
             # The library does not report this itself.
             raise Refusal("cannot_listen", f"the libp2p host cannot listen on {', '.join(plan.listen)}")
+        # Whatever its settings say, the library would dial all peers that it has heard of when a connection ends.
+        await parts.host.get_network().auto_connector.stop()
         await parts.pubsub.wait_until_ready()
         await nursery.start(control.serve, path, loop.asked)
         nursery.start_soon(parts.host.get_peerstore().start_cleanup_task, 60)

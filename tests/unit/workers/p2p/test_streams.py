@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
+import threading
 from collections import Counter
 from dataclasses import replace
 from typing import Any
 
 import pytest
+import trio
+import trio.testing
 
 from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.envelope import Envelope
 from tests.support.services import wait_for
-from tests.unit.workers.p2p.running import running
+from tests.unit.workers.p2p.running import noted, running
 
 yamux = pytest.importorskip("libp2p.stream_muxer.yamux.yamux")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
+main = pytest.importorskip("workers.p2p.loop.main")
+streams = pytest.importorskip("workers.p2p.loop.connections.streams")
 pytestmark = pytest.mark.xdist_group("libp2p")
 
 
@@ -32,7 +38,7 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
     pinged: list[float] = []
     ask, once = links.Pings.rtt_ms, links.Pings._once
 
-    async def noted(own: Any, connection: Any) -> float:
+    async def watched(own: Any, connection: Any) -> float:
         pinged.append(await ask(own, connection))
         return pinged[-1]
 
@@ -40,7 +46,7 @@ def test_pings_go_over_one_stream_of_each_connection(monkeypatch: pytest.MonkeyP
         opened[stream] += 1
         return float(await once(own, connection, stream))
 
-    monkeypatch.setattr(links.Pings, "rtt_ms", noted)
+    monkeypatch.setattr(links.Pings, "rtt_ms", watched)
     monkeypatch.setattr(links.Pings, "_once", counted)
     with running() as make:
         here = make(tcp_alone=True)
@@ -54,13 +60,54 @@ def test_a_new_stream_names_its_protocol_with_the_greeting(monkeypatch: pytest.M
     written: list[bytes] = []
     write = yamux.YamuxStream.write
 
-    async def noted(own: Any, data: bytes) -> None:
+    async def watched(own: Any, data: bytes) -> None:
         written.append(data)
         await write(own, data)
 
-    monkeypatch.setattr(yamux.YamuxStream, "write", noted)
+    monkeypatch.setattr(yamux.YamuxStream, "write", watched)
     with running() as make:
         here = make(tcp_alone=True)
         there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
         assert here.carry(there.addresses[0], here.envelope(there.handle))
     assert b"\x13/multistream/1.0.0\n\x1aactor/root/messages/0.0.1\n" in written
+
+
+def test_a_writer_that_is_cancelled_at_any_step_leaves_the_connection_whole(monkeypatch):
+    made = noted(monkeypatch, main, "build_host")
+    with running() as make:
+        here = make(tcp_alone=True)
+        there = make(tcp_alone=True, bootstrap=(here.addresses[0],))
+        wait_for(lambda: there.peer_id in here.peers() and here.peer_id in there.peers())
+        before = list(made[0].host.get_network().get_connections())
+        done = threading.Event()
+
+        async def cancelled_writes():
+            for steps in range(12):
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(before[0].muxed_conn.open_stream)
+                    for _ in range(steps):
+                        await trio.lowlevel.checkpoint()
+                    nursery.cancel_scope.cancel()
+
+        async def work():
+            with contextlib.suppress(Exception):
+                await cancelled_writes()
+            done.set()
+
+        here.within(lambda: trio.lowlevel.spawn_system_task(work))
+        assert done.wait(30)
+        assert here.carry(there.addresses[0], here.envelope(there.handle))
+        assert made[0].host.get_network().get_connections() == before
+
+
+def test_a_write_that_a_peer_never_takes_ends_soon_after_its_callers_limit():
+    async def stalled():
+        ours, _theirs = trio.testing.lockstep_stream_pair()
+        with trio.move_on_after(2) as caller:
+            await streams.write_whole(ours.send_all, ours.aclose, b"frame")
+        assert caller.cancelled_caught
+        assert trio.current_time() == 2 + streams.GRACE_S
+        with pytest.raises(trio.ClosedResourceError):
+            await ours.send_all(b"the next frame")
+
+    trio.run(stalled, clock=trio.testing.MockClock(autojump_threshold=0))

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -22,12 +23,17 @@ from libp2p.stream_muxer.yamux.yamux import Yamux
 
 from capabilities.rules.numbers import NUMBERS
 from node.actors.rules.limits import address_key
+from workers.p2p.loop.connections.streams import write_whole
 
 logger = logging.getLogger(__name__)
 
 
 class LimitedYamux(Yamux):  # type: ignore[misc]  # the library's types are loose
-    """A connection that ends when too many of its bytes wait to be read."""
+    """A connection that writes its frames whole, and ends when too many of its bytes wait to be read."""
+
+    def __init__(self, secured_conn: Any, *more: Any, **options: Any) -> None:
+        secured_conn.write = functools.partial(write_whole, secured_conn.write, secured_conn.close)
+        super().__init__(secured_conn, *more, **options)
 
     async def _read_data_body(self, length: int) -> bytes:
         waiting = sum(len(held) for held in self.stream_buffers.values())
