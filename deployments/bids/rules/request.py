@@ -27,7 +27,7 @@ from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
 from node.allowance.rules import UNNAMED, WITH_PATH, name_of
 from node.capability.rules.money import Money, Unclear
-from node.machine.rules.engines import LINKS
+from node.machine.rules.engines import LINKS, SUBPATHS
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.rules.succession import ANYBODY, Claimant
 
@@ -361,6 +361,14 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield HEALTHCHECK_OPTIONS
 
 
+def _abilities(item: AllocationSpec) -> Iterator[tuple[str, str]]:
+    if item.execution.params.get(LINKS):
+        yield LINKS, f"allocations.{item.name}.execution.{LINKS}"
+    for index, volume in enumerate(item.volumes):
+        if volume.subpath:
+            yield SUBPATHS, f"allocations.{item.name}.volume[{index}].subpath"
+
+
 def price_of(metadata: Mapping[str, str]) -> Money | None:
     """Return the offered price per hour (`price`, such as `0.50 EUR`); None if it is missing or invalid."""
     try:
@@ -396,10 +404,6 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
             for need in (KVM, UEFI)
             if item.executor == "vm" and item.execution.params.get(need)
         ),
-        abilities=tuple(
-            (LINKS, f"allocations.{key}.execution.{LINKS}")
-            for key, item in allocations.items()
-            if item.execution.params.get(LINKS)
-        ),
+        abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
         later_features=frozenset(_later_features(spec, allocations.values())),
     )

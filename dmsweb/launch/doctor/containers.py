@@ -80,7 +80,7 @@ def abilities() -> Check | None:
         return None
     if not lacks:
         return None
-    cost = "the node declines work that needs `links`, and `apply --pull` is refused"
+    cost = "the node declines work that needs `links` or `subpath`, and `apply --pull` is refused"
     return Check(
         "engine", False, "; ".join(one.what for one in lacks), cost, "; ".join(one.hint for one in lacks)
     )

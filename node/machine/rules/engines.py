@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-LINKS, TAGS, IPV6 = "links", "tags", "ipv6"
+LINKS, SUBPATHS, TAGS, IPV6 = "links", "subpaths", "tags", "ipv6"
 NVIDIA_KIND: Final = "nvidia.com/gpu"
 CDI_FOLDERS: Final = (Path("/etc/cdi"), Path("/var/run/cdi"))
 CONTAINERD_SETTINGS: Final = Path("/etc/containerd/config.toml")
@@ -34,6 +34,10 @@ INABILITIES: Final[Mapping[str, Inability]] = {
     LINKS: Inability(
         "Podman cannot give another container a name that only one container sees (`links`)",
         "give the other service that name under `aliases` of its network, or use Docker",
+    ),
+    SUBPATHS: Inability(
+        "Podman cannot mount a folder inside a volume safely (`subpath`)",
+        "mount the whole volume, or the whole folder that a service writes, or use Docker",
     ),
     TAGS: Inability(
         "Podman cannot ask a registry what a tag names (`apply --pull`)",

@@ -24,7 +24,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.secret.rules.masking import Covers
-from node.machine.rules.engines import LINKS
+from node.machine.rules.engines import LINKS, SUBPATHS
 from workers.executors.base import (
     EXECUTOR,
     LABEL,
@@ -172,6 +172,8 @@ class DockerExecutor(Defaults):
         spec.refuse_unconfined(request)
         if request.params.get(LINKS):
             self._engine.demand(LINKS)
+        if any(mount.subpath for mount in request.mounts):
+            self._engine.demand(SUBPATHS)
 
     def _before_start(
         self, request: ExecutionRequest, image: Mapping[str, Any], log: BuildLog, container: str

@@ -153,9 +153,6 @@ class Launch:
             volumes.fill(self._engine, self._inspect(container), request, self._inside)
         if not any(mount.subpath for mount in request.mounts):
             return nullcontext()
-        if self._engine.traits.podman:
-            detail = "Podman cannot mount a folder inside a volume safely; mount the whole volume or folder"
-            raise ExecutorError(Cause.START_FAILED, detail)
         return subpaths.held(self._engine, self._inspect(container))
 
     def _inside(self, container: str) -> Inside:

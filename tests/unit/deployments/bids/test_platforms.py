@@ -18,6 +18,9 @@ from node.machine.rules.engines import Traits
 from node.models import Node
 from tests.unit.deployments import world
 
+APP = {"type": "docker", "image": "app"}
+STORE = {"type": "local", "src": "store", "mount_destination": "/a"}
+
 
 def requested(platform: str) -> Requested:
     execution: dict[str, Any] = {"type": "docker", "image": "app", "platform": platform}
@@ -53,15 +56,28 @@ def test_the_platform_of_an_image(platform: str, known: list[str] | None, declin
 
 @pytest.mark.django_db
 @pytest.mark.parametrize("podman", [True, False])
-def test_a_node_declines_what_its_engine_cannot_do(podman: bool) -> None:
+@pytest.mark.parametrize(
+    ("members", "path", "hint"),
+    [
+        ({"execution": {**APP, "links": ["db:mysql"]}}, "execution.links", "aliases"),
+        (
+            {"volume": [STORE, {**STORE, "mount_destination": "/b", "subpath": "b"}]},
+            "volume[1].subpath",
+            "whole",
+        ),
+    ],
+)
+def test_a_node_declines_what_its_engine_cannot_do(
+    podman: bool, members: dict[str, Any], path: str, hint: str
+) -> None:
     node = world.make_node()
     node.executors = {"docker": {"available": True, "cannot": list(Traits(podman=podman).cannot)}}
-    execution = {"type": "docker", "image": "app", "links": ["db:mysql"]}
-    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=execution)})
+    tree = world.ensemble({"web": world.allocation("service", executor="docker", execution=APP) | members})
     own, owner = Requested.of(parse_document(tree).required()), world.make_owner()
+    assert [place for _, place in own.nodes[0].abilities] == [f"allocations.web.{path}"]
     for asked in (own, Requested.parse(own.document("id", 1))):
         (reasons,) = offers(node, asked, None, owner=owner).values()
-        assert [(one["check"], "aliases" in one["hint"]) for one in reasons] == [("engine", True)] * podman
+        assert [(one["check"], hint in one["hint"]) for one in reasons] == [("engine", True)] * podman
 
 
 @pytest.mark.django_db
