@@ -76,7 +76,7 @@ class Server:
         with other, _memory() as written:
             written.write(json.dumps({**environment, "PYTHONPATH": str(ROOT)}).encode())
             written.flush()
-            socket.send_fds(_libraries(), [b"!"], [other.fileno(), written.fileno()])
+            socket.send_fds(_libraries(_network()), [b"!"], [other.fileno(), written.fileno()])
         self.loaded = bool(self._socket.recv(1))
 
     def run(
@@ -100,9 +100,14 @@ class Server:
             return code
 
 
+def _network() -> int:
+    """Return the network namespace of this thread. A command must run there, and a fork stays in that of its server."""
+    return Path("/proc/thread-self/ns/net").stat().st_ino
+
+
 @cache
-def _libraries() -> socket.socket:
-    """Start the process that loads the libraries and forks servers; it ends when this end closes."""
+def _libraries(network: int) -> socket.socket:
+    """Start the process that loads the libraries and forks the servers of `network`; it ends when this end closes."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         subprocess.Popen(
@@ -122,7 +127,7 @@ def _libraries() -> socket.socket:
     return ours
 
 
-_servers: dict[frozenset[tuple[str, str]], Server] = {}
+_servers: dict[tuple[int, frozenset[tuple[str, str]]], Server] = {}
 
 
 def run(
@@ -130,7 +135,7 @@ def run(
 ) -> subprocess.CompletedProcess[str]:
     """Run `./dms ARGUMENTS` as `subprocess.run` would, and return what it printed."""
     shared = {name: value for name, value in environment.items() if name not in OF_ONE_COMMAND}
-    key = frozenset(shared.items())
+    key = _network(), frozenset(shared.items())
     if key not in _servers:
         _servers[key] = Server(shared)
     if not _servers[key].loaded:
