@@ -74,9 +74,14 @@ def traits(docker_client: DockerClient) -> Traits:
     return Traits.of(docker_client.version(), docker_client.info())
 
 
+def is_podman() -> bool:
+    """Say whether this is a run of `./dms test --engine podman`."""
+    return os.environ.get(ENGINE_VARIABLE) == PODMAN
+
+
 def unless_podman(why: str) -> pytest.MarkDecorator:
     """Leave a test out of `./dms test --engine podman`, because it shows something that only Docker has."""
-    return pytest.mark.skipif(os.environ.get(ENGINE_VARIABLE) == PODMAN, reason=f"Podman {why}")
+    return pytest.mark.skipif(is_podman(), reason=f"Podman {why}")
 
 
 def client() -> DockerClient:

@@ -54,6 +54,8 @@ MEMBERS = {
     "reaches": ("networks", "network_mode"),
     "way-out": ("networks", "network_mode"),
 }
+# Podman gives this limit to a container that asks for none.
+PODMAN_PIDS = 2048
 OWN_LABELS = ("com.docker.compose.", "dms.")
 
 Facts = dict[str, Any]
@@ -73,6 +75,9 @@ def facts(one: Mapping[str, Any], everybody: Mapping[str, Mapping[str, Any]], cl
         found["Hostname"] = config["Hostname"]
     # The values keep their `=`, so that an empty one differs from none.
     found |= {f"variable {text.partition('=')[0]}": text for text in config["Env"] or () if "=" in text}
+    # Podman lists the host name among the variables, too. Docker sets the same one without listing it.
+    if found.get("variable HOSTNAME") == f"HOSTNAME={config['Hostname']}":
+        del found["variable HOSTNAME"]
     labels = config["Labels"] or {}
     found |= {f"label {key}": f"={labels[key]}" for key in labels if not key.startswith(OWN_LABELS)}
     found |= {f"mount {mount['Destination']}": "rw" if mount["RW"] else "ro" for mount in one["Mounts"]}
@@ -104,6 +109,8 @@ def silent_differences(service: str, theirs: Facts, ours: Facts, listed: list[st
             continue
         # Compose leaves these to the engine: no limit, and a random host name.
         if key not in theirs and kind in (*LIMITS, "Hostname"):
+            continue
+        if (key, theirs.get(key)) == ("PidsLimit", PODMAN_PIDS):
             continue
         paths = tuple(f"services.{service}.{member}" for member in MEMBERS[kind])
         if not any(path.startswith(paths) for path in listed):

@@ -5,9 +5,12 @@ from __future__ import annotations
 import json
 import re
 import subprocess
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 from docker import APIClient
@@ -15,6 +18,7 @@ from docker import APIClient
 from deployments.rules.states import ALLOCATION_TERMINAL
 from tests.e2e.judge.facts import Facts, facts
 from tests.e2e.test_examples import allocations, log_of
+from tests.support.engine import client, is_podman
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
@@ -55,7 +59,8 @@ def with_compose(folder: Path, engine: APIClient) -> Seen:
         }
 
     try:
-        compose(folder, "up", "--detach", "--pull", "never")
+        with _health_timer(folder.name) if is_podman() else nullcontext():
+            compose(folder, "up", "--detach", "--pull", "never")
         made = containers()
         printed = _printed(look)
         return Seen(_facts(made, engine), printed)
@@ -87,6 +92,27 @@ def on_site(engine: APIClient, site: Site, services: list[str]) -> Seen:
     finally:
         site.cli("shutdown", answer["id"], "--wait", check=False)
         site.cli("delete", answer["id"], check=False)
+
+
+@contextmanager
+def _health_timer(project: str) -> Iterator[None]:
+    """Have Podman run a project's health checks each second. It leaves that to systemd, which the tests do not have."""
+    over = Event()
+
+    def tick() -> None:
+        with client().api as engine:
+            while not over.wait(1):
+                for row in engine.containers(filters={"label": f"com.docker.compose.project={project}"}):
+                    # A container without a check answers 409.
+                    engine.get(f"{engine.base_url}/v5.0.0/libpod/containers/{row['Id']}/healthcheck")
+
+    with ThreadPoolExecutor(1) as pool:
+        ticking = pool.submit(tick)
+        try:
+            yield
+        finally:
+            over.set()
+            ticking.result()
 
 
 def _printed(look: Callable[[], Mapping[str, tuple[bool, str]]]) -> dict[str, str]:

@@ -1,7 +1,8 @@
 """Docker Compose is the judge: each case runs with it and here, and a difference that `deploy` does not list fails.
 
 A case is a folder in `cases/` with a compose file. Each service ends, or prints `end` as its last line. `before.sh`
-prepares the folder, and each line of `allow.txt` holds the arguments of one `dms allow`.
+prepares the folder, and each line of `allow.txt` holds the arguments of one `dms allow`. On Podman, both
+sides get the case's `podman.yaml` as their override file. It takes out what cannot run there, and says why.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pytest
 
 from tests.e2e.judge.facts import silent_differences
 from tests.e2e.judge.sides import PATIENCE_S, on_site, with_compose
+from tests.support.engine import is_podman
 from workers.executors.docker.images import base
 
 CASES = Path(__file__).with_name("cases")
@@ -26,6 +28,8 @@ def prepared(case, folder):
     """Copy a case for one side. Both copies have the same name, which is the project's."""
     copy = folder / f"{case}-{os.getpid()}"
     shutil.copytree(CASES / case, copy, symlinks=True)
+    if is_podman() and (copy / "podman.yaml").exists():
+        (copy / "compose.override.yaml").symlink_to("podman.yaml")
     if (copy / "before.sh").exists():
         subprocess.run(["sh", "-e", "before.sh"], cwd=copy, check=True, timeout=PATIENCE_S)
     return copy

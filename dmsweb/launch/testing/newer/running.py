@@ -138,6 +138,8 @@ def _podman(folder: Path) -> list[str]:
             cgroup_manager = "cgroupfs"
             events_logger = "file"
             lock_type = "file"
+            # Each health check leaves two processes for so many seconds. The usual 300 would outlast the tests.
+            exit_command_delay = 30
             runtime = "runc"
             conmon_path = ["{CONDA_FORGE}/bin/conmon"]
             helper_binaries_dir = ["{folder}/helpers", "{DEBIAN}/usr/lib/podman", "{DEBIAN}/usr/bin"]

@@ -1,0 +1,8 @@
+# Podman has no `links`.
+services:
+  db:
+    networks: {back: {aliases: [store]}}
+  clerk:
+    links: !reset []
+  both:
+    links: !reset []

@@ -1,0 +1,5 @@
+# Podman has no `links`.
+services:
+  linked:
+    links: !reset []
+    depends_on: [cluster]

@@ -1,0 +1,6 @@
+# Podman has no `links`.
+services:
+  web:
+    networks: {default: {aliases: [linked]}}
+  my_client:
+    links: !reset []
