@@ -12,8 +12,10 @@ from docker import DockerClient
 from deployments.image.rules import BUILT
 from tests.integration.docker_builds import Build
 from tests.integration.docker_rig import Rig, wait_for
+from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.images.checks import look
 from workers.executors.docker.rules.container import BUILDS
 
 STEPS = """
@@ -52,8 +54,13 @@ def test_the_folder_becomes_the_image_which_is_used_again_while_nothing_changes(
     assert mine.brought and mine.brought.owner == request.owner_did
     (name,) = mine.names
     # What the image asks for is done in an image that rests on it, with the same rights as anything else.
-    said, wrote = run(rig, build(f"FROM {name}\nCOPY a.txt /", "cat /triggered /a.txt"))
-    assert wrote == "one here\nfrom the folder\n" and 'RUN echo "$SAID" > /triggered' in said
+    resting = build(f"FROM {name}\nCOPY a.txt /", "cat /triggered /a.txt")
+    if is_podman():
+        with pytest.raises(ExecutorError, match="Podman cannot build on an image with ONBUILD"):
+            run(rig, resting)
+    else:
+        said, wrote = run(rig, resting)
+        assert wrote == "one here\nfrom the folder\n" and 'RUN echo "$SAID" > /triggered' in said
     for request in (
         rig.request(params={"image": name}, owner_did="did:key:other"),
         build(f"FROM {name}\n", owner_did="did:key:other"),
@@ -91,7 +98,8 @@ def test_a_command_has_the_limits_rights_and_network_of_the_allocation_and_ends_
         assert (host["Memory"], host["MemorySwap"], host["NanoCpus"]) == (80 << 20, 80 << 20, 500_000_000)
         assert (
             host["PidsLimit"]
-            and "NET_RAW" in host["CapDrop"]
+            # Podman lists only what it drops of its own defaults, which lack NET_RAW.
+            and ("SYS_CHROOT" if is_podman() else "NET_RAW") in host["CapDrop"]
             and host["SecurityOpt"] == ["no-new-privileges"]
         )
         assert container.name not in {one.name for one in rig.docker.external_containers(rig.node)}
@@ -119,3 +127,15 @@ def test_a_build_that_fails_says_why(rig: Rig, build: Build) -> None:
     ):
         with pytest.raises(ExecutorError, match=said):
             rig.docker.start(build(f"FROM {REFERENCE}\n{text}\n"))
+
+
+def test_the_health_check_of_an_image_is_known(rig: Rig, build: Build) -> None:
+    run(rig, build(f"FROM {REFERENCE}\nHEALTHCHECK CMD true\nRUN true\n", "true"))
+    (name,) = [
+        name
+        for one in rig.docker.stock.look()
+        for name in one.names
+        if name.startswith(BUILT) and one.brought
+    ]
+    found = look(rig.docker._engine, name)
+    assert found and found["Config"]["Healthcheck"]["Test"] == ["CMD-SHELL", "true"]

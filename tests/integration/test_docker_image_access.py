@@ -16,6 +16,7 @@ from docker.utils import parse_repository_tag
 from tests.integration.docker_builds import Build
 from tests.integration.docker_registry import Registry, docker_config, push, registry
 from tests.integration.docker_rig import Rig
+from tests.support.engine import is_podman
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.images import checks, marks, stock, supply
 from workers.executors.docker.images.base import REFERENCE
@@ -54,7 +55,8 @@ def test_no_step_of_a_build_serves_another_person_or_site(
 ) -> None:
     text = f"FROM {REFERENCE}\nCOPY a.txt /a.txt\nENV A=b\nRUN true\n"
     steps = steps_of(rig, docker_client, build(text, "true"))
-    assert len(steps) == 4
+    # On Podman, two more steps make sure that the base image has no ONBUILD.
+    assert len(steps) == (6 if is_podman() else 4)
     (name,) = docker_client.images.get(steps[0]).tags
     for node in (rig, other):  # the other one has no records, like a restored backup
         for step in steps:
@@ -175,7 +177,11 @@ def test_a_registry_cannot_give_away_what_was_built_here(
     step = steps_of(rig, docker_client, build(f"FROM {REFERENCE}\nCOPY a.txt /\nENV A=b\n", "true"))[1]
     docker_client.api.tag(step, *parse_repository_tag(private))
     list(docker_client.api.push(private, stream=True, auth_config=LOGIN))
-    docker_client.api.remove_image(private)
+    if is_podman():  # it would delete the step with its name
+        api = docker_client.api
+        api.post(f"{api.base_url}/v4.0.0/libpod/images/{step}/untag").raise_for_status()
+    else:
+        docker_client.api.remove_image(private)
     with pytest.raises(ExecutorError, match="built here for another"):
         pull(rig, private)
     # The containerd store deletes an image with its last name.

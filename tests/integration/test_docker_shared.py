@@ -55,6 +55,10 @@ def group() -> Iterator[Path]:
     yield folder
     # The engine has made one of this name for every controller.
     for made in {path.resolve() for path in MEMORY.parent.glob(f"*/{folder.name}")}:
+        # Podman's monitors of commands stay in a group below it for a while.
+        if (monitors := made / "conmon").exists():
+            wait_for(lambda tasks=monitors / "tasks": not tasks.read_text(), what="the end of the monitors")
+            monitors.rmdir()
         made.rmdir()
 
 

@@ -38,6 +38,15 @@ class PodmanClient(APIClient):
                     error.response.status_code = status
             raise
 
+    def inspect_image(self, image: str) -> Any:
+        """Return the document of an image. Only Podman's own API tells its HEALTHCHECK."""
+        found = super().inspect_image(image)  # type: ignore[no-untyped-call]
+        key = found["Id"].removeprefix("sha256:")
+        own = self.get(f"{self.base_url}/v4.0.0/libpod/images/{key}/json", timeout=self.timeout)
+        if own.ok and (check := own.json().get("Healthcheck")):
+            found["Config"] = {**(found.get("Config") or {}), "Healthcheck": check}
+        return found
+
     def get_archive(self, container: Any, path: str, *args: Any, **options: Any) -> Any:
         """Return the archive of a path and its facts."""
         content, facts = super().get_archive(container, path, *args, **options)

@@ -48,7 +48,9 @@ ADDED: Final = "layer.tar"
 # In this folder of the home, a file for each command of a build names the image that it has made.
 KNOWN: Final = "work/steps"
 # How the engine names the image of a step in its output.
-STEP: Final = re.compile(r"^ ---> ([0-9a-f]{12,64})$", re.MULTILINE)
+TRIGGER: Final = re.compile(r"(?:/bin/sh -c #\(nop\) +)?ONBUILD ")
+HARMLESS: Final = "LABEL dms.opened=1"
+STEP: Final = re.compile(r"^(?: -)?--> ([0-9a-f]{12,64})$", re.MULTILINE)
 # Texts about the progress that follow each other faster are lost, so the last one is repeated.
 PROGRESS_EVERY_S: Final = 0.7
 # Options of a container that the commands of its build have, too.
@@ -139,7 +141,10 @@ class Workbench:
         """
 
         def copy() -> str:
-            plain = self._without_triggers(image) if self.config(image).get("OnBuild") else image
+            if self._engine.traits.podman and image != rules.SCRATCH:
+                plain = self._without_hidden_triggers(image)
+            else:
+                plain = self._without_triggers(image) if self.config(image).get("OnBuild") else image
             return self._built([f"FROM {plain}", label], cached=False)
 
         return self.remembered([image], copy)[0]
@@ -196,8 +201,8 @@ class Workbench:
                 made = str((event.get("aux") or {}).get("ID") or made)
                 steps += STEP.findall(str(event.get("stream") or ""))
         except ExecutorError:
-            # The engine keeps the last step that worked. The first one is the image of FROM.
-            self.made += steps[1:][-1:]
+            # The engine keeps the last step that worked. Docker names the image of FROM first.
+            self.made += steps[0 if self._engine.traits.podman else 1 :][-1:]
             raise
         if not made:
             raise _failed("the engine returned no image")
@@ -209,6 +214,24 @@ class Workbench:
         container = self._created({"Image": image, "Entrypoint": ["-"], "Cmd": []})
         try:
             return self._committed(container, {**self.config(image), "OnBuild": []})
+        finally:
+            self._remove(container)
+
+    def _without_hidden_triggers(self, image: str) -> str:
+        """Do the same on Podman, which shows no such instructions, but would run them without any limit.
+
+        The history tells of honest ones. Podman cannot empty the list, so a harmless instruction replaces all others.
+        """
+        with self._engine.errors("looking for an image of the build"):
+            history = self._engine.client().history(image)  # type: ignore[no-untyped-call]
+        if any(TRIGGER.match(str(one.get("CreatedBy"))) for one in history):
+            raise _failed("Podman cannot build on an image with ONBUILD; use an image without it, or Docker")
+        config = self.config(image)
+        # Podman creates no container without a command.
+        command = config.get("Cmd") or ([] if config.get("Entrypoint") else ["/bin/sh"])
+        container = self._created({"Image": image, "Cmd": command})
+        try:
+            return self._committed(container, {**config, "Cmd": command, "OnBuild": [HARMLESS]})
         finally:
             self._remove(container)
 
