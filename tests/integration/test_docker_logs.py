@@ -16,6 +16,7 @@ from deployments.logs.text import plain
 from dmsweb.launch.doctor.containers import engine_socket
 from tests.integration.docker_registry import relay
 from tests.integration.docker_rig import Rig, wait_for
+from tests.support.engine import unless_podman
 from tests.support.services import free_port
 from workers.executors.base import Cause, ExecutorError, State
 from workers.executors.docker import DockerExecutor
@@ -45,7 +46,10 @@ def test_streams_are_separate_and_the_tail_is_the_end(rig: Rig) -> None:
     assert refusal.value.cause is Cause.GONE
 
 
-@pytest.mark.parametrize("kind", ["task", "service"])
+@pytest.mark.parametrize(
+    "kind",
+    ["task", pytest.param("service", marks=unless_podman("drops followed lines when a container ends"))],
+)
 def test_follow_gets_every_byte_up_to_the_last_line(rig: Rig, kind: str) -> None:
     # Many lines, one longer than the engine's buffer, bytes that are no text, the end right after the last one.
     script = "seq 20000; head -c 100000 /dev/zero | tr '\\0' x; printf '\\377\\0last'"
