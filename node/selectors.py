@@ -42,6 +42,11 @@ def host_node() -> Node:
     return node
 
 
+def own_site_name() -> str:
+    """Return this site's name, which is that of its host node. Other sites see the same name."""
+    return Node.objects.order_by("created_at", "pk").values_list("name", flat=True).first() or "dmsweb"
+
+
 def _first_node(key: UUID | None = None, name: str = "") -> Node | None:
     nodes = Node.objects.select_related("identity").order_by("created_at", "pk")
     if key:

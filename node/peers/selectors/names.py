@@ -10,7 +10,8 @@ from functools import cached_property
 
 from capabilities.models import Identity
 from capabilities.services import end_of
-from node.models import Node, Peer
+from node.models import Peer
+from node.selectors import own_site_name
 
 ENDING = 6
 NAME_MAX = 150
@@ -25,8 +26,8 @@ class SiteNames:
 
     @cached_property
     def _said(self) -> Counter[str]:
-        own = Node.objects.order_by("created_at", "pk").values_list("name", flat=True)[:1]
-        return Counter(name.casefold() for name in [*own, *(peer.name for peer in self._peers.values())])
+        names = [own_site_name(), *(peer.name for peer in self._peers.values())]
+        return Counter(name.casefold() for name in names)
 
     def name(self, did: str) -> str:
         """Return the name of a site: its DID where it has no name here, and empty for this site."""
