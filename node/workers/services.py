@@ -71,7 +71,7 @@ def worker_invite(call: Call, *, name: str, lifetime: timedelta) -> tuple[Invita
             status=409,
             hint="start it with "
             + " and ".join(hint for _, hint in found["faults"])
-            + " (docs/operations.md)",
+            + " (docs/several-machines.md)",
         )
     if name and Node.known.filter(name=name).exists():
         raise Refusal(

@@ -39,7 +39,7 @@ from tests.unit.deployments import world
 
 pytestmark = pytest.mark.django_db(databases=["default", "nonces"])
 START = datetime(2026, 1, 1, tzinfo=timezone.get_default_timezone())
-DOCS = Path(settings.BASE_DIR) / "docs" / "operations.md"
+DOCS = Path(settings.BASE_DIR) / "docs" / "retention.md"
 
 
 def all_models() -> list[type[models.Model]]:
