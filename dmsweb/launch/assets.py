@@ -90,6 +90,9 @@ COPIES = {
     "uplot/dist/uPlot.iife.min.js": "uPlot.iife.min.js",
     "uplot/dist/uPlot.min.css": "uPlot.min.css",
 }
+# The font of the pages, with its licence. A browser fetches only the alphabets that a page has.
+FONT = "@fontsource-variable/inter"
+FONT_FILES = ("index.css", "LICENSE", "files/*-wght-normal.woff2")
 # The manifest storage requires the source maps that these comments name, but the maps are not copied.
 SOURCE_MAP = re.compile(rb"(/\*# sourceMappingURL=.*?\*/|^//# sourceMappingURL=.*$)", re.MULTILINE)
 
@@ -158,6 +161,10 @@ def copy_vendor(modules: Path, vendor: Path) -> None:
     vendor.mkdir(parents=True, exist_ok=True)
     for source, name in COPIES.items():
         _replace(vendor / name, SOURCE_MAP.sub(b"", (modules / source).read_bytes()))
+    (vendor / "inter" / "files").mkdir(parents=True, exist_ok=True)
+    for pattern in FONT_FILES:
+        for file in (modules / FONT).glob(pattern):
+            _replace(vendor / "inter" / file.relative_to(modules / FONT), file.read_bytes())
     names = [line for line in ICONS.read_text().split("\n") if line and not line.startswith("#")]
     _replace(
         vendor / "icons.svg", sprite(modules / "@tabler" / "icons" / "icons" / "outline", names).encode()

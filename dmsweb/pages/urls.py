@@ -9,12 +9,13 @@ from deployments.price.views import price_limit
 from dmsweb.accounts import views as people
 from dmsweb.accounts.device.views import device
 from dmsweb.accounts.token import views as token
-from dmsweb.pages import audit, caps, views
+from dmsweb.pages import audit, caps, search, views
 from dmsweb.proxy.views import open_name, open_port, publish_port, tls_allowed
 
 urlpatterns = [
     path("", views.overview, name="overview"),
     path("bar/", views.bar_state, name="bar"),
+    path("search/", search.search, name="search"),
     path("audit/", audit.audit, name="audit"),
     path("", include("dmsweb.accounts.login.urls")),
     path("capabilities/", caps.capabilities, name="capabilities"),

@@ -73,7 +73,7 @@ if (left) {
   alert.className = "alert alert-info";
   alert.setAttribute("role", "status");
   alert.textContent = left;
-  document.getElementById("main").prepend(alert);
+  document.getElementById("announcements").append(alert);
 }
 
 // One dialog can serve many items. The button that opens it names the item (data-fill), which is shown, and submitted if

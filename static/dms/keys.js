@@ -27,8 +27,9 @@ document.addEventListener("keydown", (event) => {
     document.getElementById("keys-dialog").showModal();
   } else if (event.key === "/") {
     event.preventDefault();
-    const search = document.querySelector("[data-search], input[type=search]");
-    if (search) search.focus();
-    else document.querySelector('[data-go="d"]')?.click();
+    // A narrow window has no field at the top, but a page for the search.
+    const find = document.getElementById("find");
+    if (find.offsetParent) find.elements.q.focus();
+    else window.location.assign(find.action);
   }
 });

@@ -236,8 +236,8 @@ def test_keyboard(window: Visitor) -> None:
     page.keyboard.type("gd")
     page.wait_for_url("**/deployments/")
     page.keyboard.press("/")
-    expect(page.locator("#q")).to_be_focused()
-    page.locator("#q").blur()
+    expect(page.get_by_label("Search or jump to")).to_be_focused()
+    page.get_by_label("Search or jump to").blur()
     page.keyboard.press("?")
     expect(page.get_by_role("dialog", name="Keyboard")).to_be_visible()
     page.keyboard.press("Escape")
@@ -300,7 +300,7 @@ def test_every_page_is_accessible_and_fits(
             page.wait_for_load_state()
             assert window.violations() == [], path
             assert window.overflow() <= 0, path
-        for size in (1000, 1200, 1400):  # the menu becomes shorter in steps
+        for size in (1000, 1200, 1400):  # the sidebar leaves little room at first
             window.page.set_viewport_size({"width": size, "height": 900})
             assert window.overflow() <= 0, size
         assert window.complaints == []

@@ -53,7 +53,7 @@ def test_known_sites_are_listed_looked_at_blocked_and_heard_again():
         expect(page.locator("#peers")).to_contain_text(b.url)
         expect(page.locator("#peers")).to_contain_text("see the offered and the free resources")
         clean(window)
-        page.get_by_role("searchbox").fill("nowhere")
+        page.get_by_role("main").get_by_role("searchbox").fill("nowhere")
         page.get_by_role("button", name="Filter").click()
         expect(page.get_by_text("Nothing matches")).to_be_visible()
         page.get_by_role("link", name="Show all").click()

@@ -81,7 +81,7 @@ def log_out(page: Page) -> None:
 def test_sign_up_by_invitation_and_a_refusal_that_names_what_is_missing(site: Site, named: Visitor) -> None:
     page = invited(site, named, "vera", "viewer")
     here = page.url.rstrip("/")
-    assert page.get_by_label("New deployment").count() == 0
+    assert page.locator("[data-go-new]").count() == 0
     page.goto(f"{here}/people/")
     expect(page.get_by_text("/dms/user/list")).to_be_visible()
     page.goto(f"{here}/deployments/new/")

@@ -32,7 +32,6 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     for left in window.site.json("secret", "list")["Secrets"]:  # by other tests of this site
         window.site.cli("secret", "delete", left["Name"], "--force")
     page = window.open("/")
-    page.get_by_text("Account of").locator("..").click()
     page.get_by_role("link", name="Secrets", exact=True).click()
     expect(page.get_by_role("heading", name="No secrets yet")).to_be_visible()
     looked_at(window, "secrets-empty")

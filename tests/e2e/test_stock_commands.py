@@ -109,7 +109,7 @@ def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Sto
         page.get_by_label("Password", exact=True).fill(PASSWORD)
         page.get_by_role("button", name="Log in").click()
         expect(page.locator("#no-worker")).to_contain_text(WORKER)
-        expect(page.locator(".bar-inner")).to_have_css("display", "flex")
+        expect(page.locator(".bar")).to_have_css("display", "flex")
 
         worker = stock.start(WORKER)
         # Flower is a tool of the tests, so it comes from their environment.

@@ -119,9 +119,9 @@ def test_three_hundred_sites_are_drawn_found_and_opened_and_stay_where_they_are(
         wait_for(lambda: page.evaluate(GONE) == 31, timeout_s=30, what="the change to be drawn")
         assert page.evaluate(PLACES) == before
 
-        page.get_by_role("searchbox").fill("lab007")
+        page.get_by_role("main").get_by_role("searchbox").fill("lab007")
         expect(page.locator("#topology-found")).to_have_text("1 found")
-        page.get_by_role("searchbox").press("Enter")
+        page.get_by_role("main").get_by_role("searchbox").press("Enter")
         place = page.evaluate(f"{CY}.nodes('.found').renderedPosition()")
         box = page.locator("#topology").bounding_box()
         assert box is not None

@@ -48,6 +48,12 @@ def icon(name: str, extra: str = "") -> SafeString:
     )
 
 
+@register.simple_block_tag
+def captured(content: SafeString) -> SafeString:
+    """Return what the tag encloses. With `as`, a template can show one block in two places."""
+    return content
+
+
 @register.simple_tag
 def control(field: Any) -> SafeString:
     """Draw a form field of another package in the style of this site."""

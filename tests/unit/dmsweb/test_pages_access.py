@@ -14,6 +14,7 @@ from dmsweb.accounts.token.services import token_create
 PAGES = [
     "/",
     "/bar/",
+    "/search/",
     "/audit/",
     "/deployments/",
     "/deployments/new/",
@@ -76,7 +77,9 @@ def test_navigation_holds_only_what_may_be_opened(people):
     ("path", "entry"), [("/images/", "/volumes/"), ("/teams/", "/people/"), ("/jobs/", "/nodes/")]
 )
 def test_the_navigation_marks_where_a_page_belongs(people, path, entry):
-    assert f'href="{entry}" aria-current="page"' in people.client("alice").get(path).content.decode()
+    page = people.client("alice").get(path).text
+    assert f'href="{entry}" aria-current="true"' in page
+    assert f'href="{path}" aria-current="page"' in page
 
 
 def test_onboarding_is_offered_to_the_owner_only(people):
