@@ -131,7 +131,7 @@ class DeploymentAdmin(ReadOnlyAdmin):
     @admin.display(description="status", ordering="status")
     def status_shown(self, row: Deployment) -> SafeString:
         """The status in its colour."""
-        return state_mark(row.status)
+        return state_mark(row.shown)
 
     @admin.action(description="Shut down")
     def shut_down(self, request: HttpRequest, rows: QuerySet[Any]) -> None:

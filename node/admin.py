@@ -52,8 +52,9 @@ DELETE_VOLUME = "/dms/node/volume/delete"
 
 
 def state_mark(name: str) -> SafeString:
-    """Draw a state in its colour, from the table that pages use."""
-    return format_html('<span class="state state-{}">{}</span>', state_of(name).colour, name)
+    """Draw the word of a state in its colour, from the table that pages use."""
+    state = state_of(name)
+    return format_html('<span class="state state-{}">{}</span>', state.colour, state.word)
 
 
 def invoke_told(request: HttpRequest, behavior: str, asked: dict[str, Any], what: str, done: str) -> None:

@@ -20,6 +20,7 @@ from deployments.rules.states import Desired
 from node.logger.rules.spans import carried
 from node.logger.rules.traceparent import TRACEPARENT_LENGTH
 from node.models import Node
+from node.pages.rules.states import shown_state
 from node.volume.people import KEY_LENGTH
 
 # Long columns that no list of deployments shows; the queries of lists leave them out.
@@ -208,9 +209,8 @@ class Deployment(Recorded):
 
     @property
     def shown(self) -> str:
-        """The word that people see: the status, or the outcome where Completed would hide it."""
-        completed = self.status == self.Status.COMPLETED and self.outcome not in ("", Outcome.COMPLETED)
-        return self.outcome if completed else self.status
+        """The state that people see: the status, or the outcome where Completed would hide it."""
+        return shown_state(self.status, self.outcome)
 
     @property
     def source(self) -> str:

@@ -84,7 +84,7 @@ def run_a_machine(admin: Visitor, folder: Path) -> str:
         page.get_by_label(label, exact=True).fill(amount)
     keep(admin, folder, "onboard", 700)
     page.get_by_role("button", name="Onboard").click()
-    expect(page.locator("#panel-nodes")).to_contain_text("ready")
+    expect(page.locator("#panel-nodes")).to_contain_text("Ready")
     keep(admin, folder, "settings")
     admin.open("/people/")
     page.get_by_label("Suggested name").fill("kim")
@@ -136,7 +136,7 @@ def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Pat
         ensemble = str(ROOT / "examples" / "hello.yaml")
         done = own.json("deploy", "-f", ensemble, "--wait", check=False)
         kim.open(f"/deployments/{done['id']}/")
-        expect(page.locator("#deployment-head")).to_contain_text("Completed")
+        expect(page.locator("#deployment-head")).to_contain_text("Finished")
         expect(page.locator("#log-text")).to_contain_text("hello", ignore_case=True)
         keep(kim, folder, "joined")
 

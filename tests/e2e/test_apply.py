@@ -144,7 +144,7 @@ def test_an_update_is_paused_promoted_superseded_and_cancelled(site: Site, proje
         project.apply(greeting="four", **slow)
         superseded = waiting.result()
     assert (superseded.returncode, "version 3 is superseded" in superseded.stdout) == (1, True), superseded
-    assert "update from version 2 to 4: rolling" in site.cli("show", project.name).stdout
+    assert "update from version 2 to 4: Updating" in site.cli("show", project.name).stdout
     assert "back at version 2" in site.cli("cancel", project.name, "--wait").stdout
     assert (project.history()[:3], project.executions()) == (["cancelled", "superseded", "up"], before)
     assert site.cli("cancel", project.name, "--wait").stdout == "stopped\n"

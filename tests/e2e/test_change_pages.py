@@ -89,7 +89,7 @@ def test_a_change_pauses_after_its_canary_until_it_is_promoted(
 ) -> None:
     page = review(window, path, "GREETING=two")
     expect(page.locator("#fate-web-1")).to_contain_text("environment.GREETING one → two")
-    expect(page.locator("#fate-db")).to_contain_text("stays")
+    expect(page.locator("#fate-db")).to_contain_text("Stays")
     page.get_by_label("Note for the history").fill("Say <i>two</i>")
     page.get_by_role("button", name="Keep editing").click()
     page.locator("#service-db").get_by_label("Memory").fill("48 MiB")

@@ -106,7 +106,7 @@ def test_what_does_not_fit_waits_its_turn(live: Site, tmp_path: Path) -> None:
     shown = queued(live, third)
     assert (shown["Queue"]["Place"], shown["Queue"]["Of"]) == (2, 2)
     assert queued(live, second)["Reason"] == "queued: 0.9 cores wanted, 0.2 cores free"
-    assert "queued: place 2 of 2" in live.cli("show", third).stdout
+    assert "waiting: place 2 of 2" in live.cli("show", third).stdout
     places = {item["id"]: item["queue_place"] for item in live.json("get", "deployments")["items"]}
     assert (places[second], places[third]) == (1, 2)
     # Nobody can say when a service ends, so a small one need not wait for those in the queue.
@@ -354,10 +354,10 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
         fine("drain-dialog")
         page.locator("#drain-dialog .btn-danger").click()
         expect(page.locator("#drain")).to_contain_text("a new disk")
-        expect(page.locator("#node-head")).to_contain_text("draining")
+        expect(page.locator("#node-head")).to_contain_text("Draining")
         fine("draining")
         page.get_by_role("button", name="Take work again").click()
-        expect(page.locator("#node-head")).to_contain_text("ready")
+        expect(page.locator("#node-head")).to_contain_text("Ready")
         window.open("/")
         fine("overview")
         assert window.complaints == []

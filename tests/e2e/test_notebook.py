@@ -190,7 +190,7 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         expect(head).to_contain_text("shared with joe")
         click(head.get_by_role("button", name="Shut down"))
         click(page.get_by_role("button", name="Shut it down"))
-        expect(head.locator(".page-title")).to_contain_text("stopped", timeout=120_000)
+        expect(head.locator(".page-title")).to_contain_text("Stopped", timeout=120_000)
     assert len(clicks) <= 12
 
 

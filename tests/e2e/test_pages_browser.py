@@ -115,7 +115,7 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     page.evaluate("window.stayed = true")
     head = page.locator("#deployment-head .page-title")
     expect(head).to_contain_text("Running", timeout=2 * TIMEOUT_MS)
-    expect(page.locator("#allocations")).to_contain_text("running")
+    expect(page.locator("#allocations")).to_contain_text("Running")
     expect(page.locator(".leg-done")).to_have_count(5)
     log = page.locator("#log-text")
     expect(log).to_contain_text("tick 3")
@@ -133,9 +133,9 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     page.get_by_role("button", name="Shut down").click()
     expect(page.get_by_role("dialog")).to_contain_text("Stops 1 allocation on 1 machine")
     page.get_by_role("button", name="Shut it down").click()
-    expect(head).to_contain_text("stopped", timeout=2 * TIMEOUT_MS)
+    expect(head).to_contain_text("Stopped", timeout=2 * TIMEOUT_MS)
     key = page.url.rstrip("/").rpartition("/")[2]
-    expect(other.locator(f"#row-{key}")).to_contain_text("stopped")
+    expect(other.locator(f"#row-{key}")).to_contain_text("Stopped")
     assert other.evaluate("window.stayed") is True
 
 

@@ -107,7 +107,7 @@ def test_granting_and_revoking_on_the_page_of_capabilities(site: Site, browser: 
         expect(page.get_by_text("Granted to wanda")).to_be_visible()
         assert window.violations() == []
         viewer.reload()
-        expect(viewer.locator("#check .state")).to_contain_text("allowed")
+        expect(viewer.locator("#check .state")).to_contain_text("Allowed")
 
         granted = page.locator(".cap", has_text="/dms/node/drain").first
         granted.get_by_role("button", name=re.compile("Revoke token")).click()
@@ -115,7 +115,7 @@ def test_granting_and_revoking_on_the_page_of_capabilities(site: Site, browser: 
         expect(page.get_by_text("The change is in effect.")).to_be_visible()
         expect(page.locator(".cap", has_text="/dms/node/drain")).to_have_count(0)
         viewer.reload()
-        expect(viewer.locator("#check .state").first).to_contain_text("refused")
+        expect(viewer.locator("#check .state").first).to_contain_text("Refused")
         expect(viewer.locator("#check")).to_contain_text("revoked")
         assert window.complaints == []
 

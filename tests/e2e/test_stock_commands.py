@@ -76,9 +76,9 @@ def run_example(page: Page, state: str, worker: subprocess.Popen[bytes]) -> None
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url(re.compile(r"/[0-9a-f]{64}/"))
     page.evaluate("window.stayed = true")
-    expect(page.locator(state)).not_to_contain_text("Completed")
+    expect(page.locator(state)).not_to_contain_text("Finished")
     worker.send_signal(signal.SIGCONT)
-    expect(page.locator(state)).to_contain_text("Completed", timeout=4 * TIMEOUT_MS)
+    expect(page.locator(state)).to_contain_text("Finished", timeout=4 * TIMEOUT_MS)
     expect(page.locator("#log-text")).to_contain_text("hello from")
     assert page.evaluate("window.stayed")
 

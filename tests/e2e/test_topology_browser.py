@@ -108,7 +108,7 @@ def test_three_hundred_sites_are_drawn_found_and_opened_and_stay_where_they_are(
         state = log_in(window)
         page = window.open("/peers/topology/")
         drawn(page, 301)
-        expect(page.locator("#topology-states")).to_contain_text("210 alive")
+        expect(page.locator("#topology-states")).to_contain_text("210 online")
         clean(window)
 
         # A change is drawn where the site was: nothing else moves.

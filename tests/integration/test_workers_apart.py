@@ -162,7 +162,7 @@ def onboard(window: Visitor, name: str) -> None:
     page.get_by_label("Memory").fill("3")
     page.get_by_label("Disk").fill("1")
     page.get_by_role("button", name="Onboard", exact=True).click()
-    expect(page.locator("#node-head")).to_contain_text("ready")
+    expect(page.locator("#node-head")).to_contain_text("Ready")
 
 
 def deploy(window: Visitor, text: str) -> str:
@@ -189,7 +189,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     lost, stays = bed.workers
     for worker in bed.workers:
         page = window.open("/nodes/")
-        expect(row_of(page, worker.name)).to_contain_text("not onboarded")
+        expect(row_of(page, worker.name)).to_contain_text("Not offered")
         onboard(window, worker.name)
     peers = peer_ids(bed)
 
@@ -214,19 +214,19 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     page.evaluate("window.stayed = true")
     bed.cli("kill", lost.name)
     killed_at = time.monotonic()  # nothing of it lives any more
-    expect(row_of(page, lost.name)).to_contain_text("node lost", timeout=30_000)
+    expect(row_of(page, lost.name)).to_contain_text("Not answering", timeout=30_000)
     assert time.monotonic() - killed_at <= 30
     assert page.evaluate("window.stayed") is True
-    expect(row_of(page, stays.name)).to_contain_text("ready")
+    expect(row_of(page, stays.name)).to_contain_text("Ready")
     fits(window)
     seen(window, "nodes-lost")
     page.get_by_role("link", name=lost.name, exact=True).click()
-    expect(page.locator("#node-head")).to_contain_text("node lost")
+    expect(page.locator("#node-head")).to_contain_text("Not answering")
     expect(page.locator("#events")).to_contain_text("lost: its worker was last seen")
     fits(window)
     seen(window, "node-lost")
     page = window.open(f"/deployments/{own[lost.name]}/")
-    expect(page.locator("#allocations")).to_contain_text("node lost")
+    expect(page.locator("#allocations")).to_contain_text("Not answering")
     expect(page.locator("#timeline")).to_contain_text("unknown whether this still runs")
     fits(window)
     seen(window, "deployment-lost")
@@ -242,7 +242,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
 
     bed.cli("start", lost.name)
     page = window.open("/nodes/")
-    expect(row_of(page, lost.name)).to_contain_text("ready", timeout=30_000)
+    expect(row_of(page, lost.name)).to_contain_text("Ready", timeout=30_000)
     assert {one.id for one in containers(lost)} == ran
     for name in (own[lost.name], theirs[lost.name]):
         assert where(bed, name) == [lost.name]
@@ -252,7 +252,7 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     wait_for(lambda: "is back" in told(two, theirs[lost.name]), what="its return to be told", timeout_s=20)
     assert allocation(two, theirs[lost.name])["attempt"] == 1
     page = window.open(f"/deployments/{own[lost.name]}/")
-    expect(page.locator("#allocations")).to_contain_text("running")
+    expect(page.locator("#allocations")).to_contain_text("Running")
     expect(page.locator("#log-text")).to_contain_text("tick")
     fits(window)
     seen(window, "deployment-back")

@@ -123,6 +123,6 @@ def _turn(name: str, row: Allocation | None) -> Turn:
     if row.current and (row.up_at or row.status == Allocation.Status.COMPLETED):
         return Turn(name, "done")
     if row.desired in (Desired.HOLD, Desired.STANDBY):
-        return Turn(name, "waiting" if row.prepared_at else "preparing", row.awaits)
+        return Turn(name, "waiting" if row.prepared_at else "starting", row.awaits)
     beside = "" if row.current else "beside the one that serves"
     return Turn(name, "starting", row.restart_why or row.progress or beside)

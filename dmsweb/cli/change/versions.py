@@ -25,6 +25,7 @@ from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
 from dmsweb.cli.deployment.waiting import rest
+from node.pages.rules.states import word_of
 
 INFO = "/dms/node/deployment/info"
 
@@ -62,7 +63,8 @@ def history(session: Session, deployment: str, versions: tuple[int, ...], limit:
 def _row(entry: dict[str, Any]) -> list[str]:
     unwell = entry["state"] in ("failed", "cancelled", "paused")
     note = "; ".join(filter(None, (entry["note"], entry["update"]["reason"] if unwell else "")))
-    return [str(entry["number"]), entry["state"], moment(entry["created_at"]), entry["author_name"], note]
+    state = word_of(entry["state"])
+    return [str(entry["number"]), state, moment(entry["created_at"]), entry["author_name"], note]
 
 
 @verb("rollback", help="Go back to an earlier version. What was written to volumes stays as it is.")

@@ -11,6 +11,13 @@ from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
 from node.machine.rules.quantities import show_bytes
+from node.pages.rules.states import deployment_word, word_of
+
+
+def state_word(deployment: dict[str, Any]) -> str:
+    """Return the word for the state of a deployment. Release 0.1 sends no outcome."""
+    waits = bool(deployment.get("queue_place"))
+    return deployment_word(deployment["status"], deployment.get("outcome", ""), queued=waits)
 
 
 def sentence(reason: dict[str, Any]) -> str:
@@ -77,7 +84,7 @@ def parts_table(out: Output, parts: list[dict[str, Any]]) -> None:
             part["site_name"],
             ", ".join(part["nodes"]),
             str(part["epoch"]),
-            part["state"],
+            word_of(part["state"]),
             moment(part["heard_at"]),
             part["trouble"] or str(part["problem"].get("detail", "")),
         ]
@@ -97,10 +104,10 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
     document = everything(session, meant(session, deployment), replaced=replaced, standbys=True)
 
     def people(out: Output) -> None:
-        ended = f" ({document['outcome']})" if document.get("outcome") else ""
-        out.line(f"{document['name']}  {document['status']}{ended}  {document['reason']}\n{document['id']}")
+        out.line(f"{document['name']}  {state_word(document)}  {document['reason']}\n{document['id']}")
         if (update := document.get("update")) and update["previous"] != update["version"]:
-            out.line(f"update from version {update['previous']} to {update['version']}: {update['state']}")
+            course = word_of(update["state"])
+            out.line(f"update from version {update['previous']} to {update['version']}: {course}")
         elif document.get("version", 1) > 1:
             out.line(f"version {document['version']}; {DMS} history {document['id'][:8]} lists all")
         if document.get("unreached"):
@@ -111,7 +118,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             out.line(f"a job of {document['job_of']}, which orchestrates it ({document['site']})")
         if document["queue_place"]:
             why = f": {document['queue_why']}" if document.get("queue_why") else ""
-            out.line(f"queued: place {document['queue_place']} of {document['queue_length']}{why}")
+            out.line(f"waiting: place {document['queue_place']} of {document['queue_length']}{why}")
         # Release 0.1 names no price.
         if price := document.get("price", {}).get("words"):
             out.line(f"price: {price}")
@@ -124,7 +131,7 @@ def show(session: Session, deployment: str, replaced: bool) -> None:
             [
                 item["name"] + round_of(item),
                 where(item),
-                item.get("standing") or item["status"],
+                word_of(item.get("standing") or item["status"]),
                 # The person who stopped it wants to know that it had no time to end by itself.
                 item["progress"] or (item["detail"] if item["reason"] == "killed" else item["reason"]),
                 health_of(item),

@@ -11,7 +11,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.results import lost
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, Output, Safe
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.show import next_step, tell_placement
+from dmsweb.cli.deployment.show import next_step, state_word, tell_placement
 
 TERMINAL = frozenset({"Completed", "Failed"})
 POLL_S, POLL_MAX_S = 0.1, 0.5
@@ -93,14 +93,15 @@ def tell_end(
         answer["warnings"] = [*more.get("warnings", ()), *placement]
 
     def people(out: Output) -> None:
-        out.line(f"{document['name']}  {document['status']}  {document['reason']}\n{deployment_id}")
+        out.line(f"{document['name']}  {state_word(document)}  {document['reason']}\n{deployment_id}")
         next_step(out, document["reasons"])
 
     session.show(answer, people)
     whole = tell_results(session, document)
     if document.get("timed_out"):
+        state = state_word(document).lower()
         session.output.log(
-            f"still {document['status']} after {timeout:g} s; the deployment continues: {DMS} show {deployment_id[:8]}"
+            f"still {state} after {timeout:g} s; the deployment continues: {DMS} show {deployment_id[:8]}"
         )
         session.exit(EXIT_TIMED_OUT)
     if document["status"] == "Failed" or "unwell" in document:

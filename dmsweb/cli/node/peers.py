@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 from dmsweb.cli.common.ways import told
+from node.pages.rules.states import word_of
 
 peers = verbs(
     "peers",
@@ -26,7 +27,7 @@ def listing(session: Session) -> None:
     lines = [
         [
             peer["name"] or peer["did"][-12:],
-            peer["state"],
+            word_of(peer["state"]),
             peer["via"] + (f" through {peer['relay']}" if peer["relay"] else ""),
             peer["host"],
             f"{peer['rtt_ms']:.0f} ms" if peer["rtt_ms"] is not None else "",
@@ -122,7 +123,7 @@ def unblock(session: Session, did: str) -> None:
 def outgoing(session: Session, undelivered: bool) -> None:
     answer = session.call("/dms/node/peers/outgoing", {"State": "undelivered" if undelivered else ""})
     lines = [
-        [str(one["id"]), one["name"] or one["did"][-12:], one["state"], one["behavior"]]
+        [str(one["id"]), one["name"] or one["did"][-12:], word_of(one["state"]), one["behavior"]]
         + [one["since"][:16], str(one["tries"]), one["why"]]
         for one in answer["Messages"]
     ]

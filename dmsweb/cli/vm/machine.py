@@ -19,6 +19,7 @@ from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.single import Unclear, port
 from dmsweb.cli.vm.image import demand_checksum, image
+from node.pages.rules.states import word_of
 
 vm = verbs("vm", help="Start, list and stop virtual machines, and keep images for them.")
 vm.add_command(image)
@@ -98,7 +99,9 @@ def start(
     document = wait_for(session, answer["EnsembleID"], WAIT_S)
     if document["status"] != "Running":
         hint = f"{DMS} show {name} has the details"
-        raise Refusal("not_started", f"{name}: {document['reason'] or document['status']}", hint=hint)
+        raise Refusal(
+            "not_started", f"{name}: {document['reason'] or word_of(document['status'])}", hint=hint
+        )
     (row,) = session.get("/allocations/", deployment=answer["EnsembleID"])["items"]
 
     def people(out: Output) -> None:
@@ -145,7 +148,7 @@ def listing(session: Session) -> None:
             [
                 item["Deployment"],
                 item["Name"],
-                item["State"],
+                word_of(item["State"]),
                 moment(item["Since"]) if item["Since"] else "-",
                 ", ".join(f"{one['public']}:{one['private']}" for one in item["Ports"]) or "-",
             ]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping
 from datetime import datetime
 from functools import lru_cache
@@ -21,6 +20,7 @@ from capabilities.people.services import team_ids
 from deployments.models import Deployment
 from deployments.selectors import lacks_on
 from dmsweb.pages.rules import left as bar_left
+from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
 from node.actors import invocation
 from node.capability.rules.money import Total, money_or_none
 from node.machine.rules.instances import public_id
@@ -28,12 +28,11 @@ from node.machine.rules.quantities import show_bytes
 from node.pages.panel import place_of
 from node.pages.rules.formats import cores, gib, short, since, span
 from node.pages.rules.meters import Meter
-from node.pages.rules.states import STATES, state_of
+from node.pages.rules.states import ACTIONS, STATES, state_of, word_of
 
 register = template.Library()
 # A list draws the same icons and badges hundreds of times.
 DRAWINGS_KEPT = 1_000
-LONG_ID = re.compile(r"\b(?:[0-9a-f]{64}|did:key:[1-9A-HJ-NP-Za-km-z]{20,}|12D3Koo[1-9A-HJ-NP-Za-km-z]{40,})")
 
 
 @register.simple_tag
@@ -96,9 +95,33 @@ def team_groups(context: dict[str, Any]) -> str:
 def badge(name: str, detail: str = "", before: str = "") -> SafeString:
     """Draw a state with its word, icon and colour."""
     state = state_of(str(name))
-    text = f"{before} {state.word} {detail}".strip()
+    text = f"{before} {state.word.lower() if before else state.word} {detail}".strip()
     mark = icon(state.icon, "state-moving" if state.moving else "")
     return format_html('<span class="state state-{}">{}<span>{}</span></span>', state.colour, mark, text)
+
+
+@register.filter
+def word(name: str) -> str:
+    """Return the word of a state."""
+    return word_of(str(name))
+
+
+@register.simple_tag
+def action(name: str) -> SafeString:
+    """Draw the icon and the word of an action, for its button."""
+    return format_html("{}{}", icon(ACTIONS[name].icon), ACTIONS[name].word)
+
+
+@register.filter
+def hint(text: object) -> SafeString:
+    """Write a hint or a reason with the terms of the pages, and with a link in place of each command."""
+    return with_links(str(text or ""))
+
+
+@register.filter
+def said(text: object) -> str:
+    """Write a reason or a timeline line with the terms of the pages, as plain text."""
+    return as_text(str(text or ""))
 
 
 @register.filter

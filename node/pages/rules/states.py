@@ -1,118 +1,148 @@
-"""The table of states: icon and colour of each, and whether it is about to change.
+"""The one table of states and actions: the word, icon and colour of each.
 
-Pages, charts and the admin use this table. People see the stored name, so that page, command line and API agree.
-Names that differ only in case (`Running`, `running`) are one state.
+Pages, the admin, the command line and charts take their words from here, so this module imports no Django. The API
+and `--json` keep the stored names. Several stored names may share a word, and their case does not matter.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
+from typing import Final, Literal
+
+Colour = Literal["grey", "blue", "green", "orange", "red", "teal"]
 
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """How a state looks: `icon` is a Tabler icon, `colour` one of blue, green, orange, red, grey."""
+    """A state as people see it. `icon` names a Tabler icon."""
 
     word: str
     icon: str
-    colour: str
-    moving: bool = False
+    colour: Colour
+
+    @property
+    def moving(self) -> bool:
+        """Whether the state is about to change by itself."""
+        return self.icon == "loader-2"
 
 
-_LOOKS: dict[tuple[str, str, bool], tuple[str, ...]] = {
-    ("loader-2", "blue", True): (
-        "preparing",
-        "committing",
-        "provisioning",
-        "updating",
-        "shuttingdown",
-        "starting",
-        "stopping",
-        "pulling",
-        "offered",
-        "committed",
-        "allocating",
-        "reverting",
-    ),
-    ("circle-check", "green", False): (
-        "running",
-        "completed",
-        "won",
-        "allocated",
-        "ready",
-        "available",
-        "allowed",
-        "active",
-        "healthy",
-        "reachable",
-        "alive",
-        "up",
-        "used",
-        "in force",
-        "done",
-    ),
-    ("alert-triangle", "orange", False): (
-        "restarting",
-        "draining",
-        "suspected",
-        "unhealthy",
-        "unconfirmed",
-        "ending",
-        "ends soon",
-        "replaced, with a gap",
-    ),
-    ("player-pause", "orange", False): ("paused",),
-    ("refresh", "blue", False): ("changed", "replaced, no gap"),
-    ("plus", "green", False): ("new",),
-    ("minus", "red", False): ("removed",),
-    ("check", "grey", False): ("stays",),
-    ("edit", "grey", False): ("draft",),
-    ("circle-x", "red", False): (
-        "failed",
-        "node lost",
-        "site lost",
-        "refused",
-        "revoked",
-        "expired",
-        "void",
-        "unreachable",
-        "gone",
-        "banned",
-        "blocked",
-        "undelivered",
-    ),
-    ("circle-dashed", "grey", False): (
-        "pending",
-        "waiting",
-        "queued",
-        "stopped",
-        "cancelled",
-        "terminated",
-        "standby",
-        "lost",
-        "offline",
-        "drained",
-        "not onboarded",
-        "unavailable",
-        "unknown",
-        "left",
-        "down",
-        "off",
-        "no bid",
-        "not taken",
-        "ended",
-        "wanted",
-    ),
+@dataclass(frozen=True, slots=True)
+class Action:
+    """An action as people see it: `word` is on its button, and `done` follows the name of what it acted on."""
+
+    word: str
+    icon: str
+    done: str
+
+
+# A row has the word, the icon, the colour, and the stored names that differ from the word.
+_ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
+    # Deployments, their services and tasks, and their versions.
+    ("Waiting", "clock", "grey", ("queued", "wanted")),
+    ("Scheduled", "clock", "grey", ()),
+    ("Stopped", "player-stop", "grey", ("terminated",)),
+    ("Paused", "player-pause", "grey", ("halted",)),
+    ("Cancelled", "player-stop", "grey", ()),
+    ("Standby", "circle-dashed", "grey", ()),
+    ("Ended", "circle-dashed", "grey", ()),
+    ("Finding a machine", "loader-2", "blue", ("preparing", "committing")),
+    ("Starting", "loader-2", "blue", ("provisioning", "pending", "allocating", "pulling")),
+    ("Updating", "loader-2", "blue", ("rolling",)),
+    ("Stopping", "loader-2", "blue", ("shuttingdown", "reverting")),
+    ("Running", "circle-check", "green", ("up",)),
+    ("Finished", "circle-check", "green", ("completed",)),
+    ("Healthy", "circle-check", "green", ()),
+    ("Restarting", "refresh", "orange", ()),
+    ("Not answering", "alert-triangle", "orange", ("node lost", "site lost", "suspected", "unreachable")),
+    ("Unhealthy", "alert-triangle", "orange", ()),
+    ("Stop not confirmed", "alert-triangle", "orange", ("unconfirmed",)),
+    ("Failed", "circle-x", "red", ()),
+    # What a change does to a service.
+    ("Draft", "edit", "grey", ()),
+    ("Stays", "check", "grey", ()),
+    ("New", "plus", "green", ()),
+    ("Changed", "refresh", "blue", ()),
+    ("Replaced, no gap", "refresh", "blue", ()),
+    ("Replaced, with a gap", "alert-triangle", "orange", ()),
+    ("Removed", "minus", "red", ()),
+    ("Done", "circle-check", "green", ()),
+    # Machines, and what they hold.
+    ("Ready", "circle-check", "green", ()),
+    ("Lending", "circle-check", "green", ()),
+    ("Not offered", "circle-dashed", "grey", ("not onboarded",)),
+    ("Draining", "alert-triangle", "orange", ()),
+    ("Drained", "circle-dashed", "grey", ()),
+    ("Offline", "circle-dashed", "grey", ()),
+    ("Available", "circle-check", "green", ()),
+    ("Unavailable", "circle-dashed", "grey", ()),
+    ("Reserved", "loader-2", "blue", ("committed",)),
+    ("In use", "circle-check", "green", ("allocated",)),
+    # Bids.
+    ("Offered", "loader-2", "blue", ()),
+    ("Chosen", "circle-check", "green", ("won",)),
+    ("Not chosen", "circle-dashed", "grey", ("lost", "not taken")),
+    ("No bid", "circle-dashed", "grey", ()),
+    # Other sites, invitations and messages.
+    ("Online", "circle-check", "green", ("alive", "reachable")),
+    ("Left", "circle-dashed", "grey", ()),
+    ("Gone", "circle-x", "red", ()),
+    ("Banned", "circle-x", "red", ()),
+    ("Blocked", "circle-x", "red", ()),
+    ("Undelivered", "circle-x", "red", ()),
+    ("Used", "circle-check", "green", ()),
+    ("Ending", "alert-triangle", "orange", ()),
+    # Rights.
+    ("Allowed", "circle-check", "green", ()),
+    ("Active", "circle-check", "green", ()),
+    ("In force", "circle-check", "green", ()),
+    ("Ends soon", "alert-triangle", "orange", ()),
+    ("Refused", "circle-x", "red", ()),
+    ("Revoked", "circle-x", "red", ()),
+    ("Expired", "circle-x", "red", ()),
+    ("Void", "circle-x", "red", ()),
+)
+
+STATES: Final[Mapping[str, State]] = {
+    name: State(word, icon, colour) for word, icon, colour, names in _ROWS for name in (word.lower(), *names)
 }
 
-STATES: dict[str, State] = {
-    name: State(name, icon, colour, moving)
-    for (icon, colour, moving), names in _LOOKS.items()
-    for name in names
+ACTIONS: Final[Mapping[str, Action]] = {
+    "deploy": Action("Deploy", "rocket", "is deployed"),
+    "open": Action("Open", "external-link", "is open"),
+    "results": Action("Get results", "download", "has given its results"),
+    "start": Action("Start", "player-play", "is starting"),
+    "stop": Action("Stop", "player-stop", "is stopping"),
+    "restart": Action("Restart", "refresh", "is restarting"),
+    "change": Action("Change", "edit", "is updating"),
+    "rollback": Action("Roll back", "refresh", "is going back"),
+    "move": Action("Move", "arrow-right", "is moving"),
+    "share": Action("Share", "user-plus", "is shared"),
+    "delete": Action("Delete", "trash", "is deleted"),
+    "onboard": Action("Offer this machine", "plug", "is offered"),
+    "offboard": Action("Stop offering", "plug-connected-x", "is no longer offered"),
+    "drain": Action("Drain", "player-pause", "is draining"),
+    "resume": Action("Resume", "player-play", "takes work again"),
 }
 
 
 def state_of(name: str) -> State:
-    """Return the look of the state `name`, keeping its spelling; an unknown name is grey."""
-    look = STATES.get(name.lower())
-    return State(name, look.icon, look.colour, look.moving) if look else State(name, "circle-dashed", "grey")
+    """Return how people see the stored state `name`. A name that the table lacks is grey, and is its own word."""
+    return STATES.get(name.lower()) or State(name[:1].upper() + name[1:], "circle-dashed", "grey")
+
+
+def word_of(name: str) -> str:
+    """Return the word for the stored state `name`."""
+    return state_of(name).word
+
+
+def shown_state(status: str, outcome: str = "", *, queued: bool = False) -> str:
+    """Return the stored name that says most about a deployment: Preparing hides a wait, and Completed a stop."""
+    if status == "Preparing" and queued:
+        return "queued"
+    return outcome if status == "Completed" and outcome not in ("", "completed") else status
+
+
+def deployment_word(status: str, outcome: str = "", *, queued: bool = False) -> str:
+    """Return the word for a deployment with this status and outcome."""
+    return word_of(shown_state(status, outcome, queued=queued))

@@ -64,7 +64,7 @@ def test_deployments_say_their_owner_and_what_they_need(spread: Spread, people: 
 def test_show_has_the_shares_of_other_sites(spread: Spread, capsys: Any) -> None:
     show.show.main(["wide"], standalone_mode=False)
     text = capsys.readouterr().out
-    for words in ("rack-7 of lab", "allocated", "no route to it"):
+    for words in ("rack-7 of lab", "In use", "no route to it"):
         assert words in text
 
 

@@ -200,7 +200,7 @@ def test_a_ticket_for_a_port_outlasts_the_move(moved: Moved) -> None:
 def test_commands_show_the_replaced_instance_only_on_request(moved: Moved, dms: Any) -> None:
     for command, words in ((lists.get, ["allocations", "shop"]), (show.show, ["shop"])):
         assert "web~" not in dms(command, *words)
-        assert re.search(r"web~1 .*failed", dms(command, *words, "--replaced"))
+        assert re.search(r"web~1 .*[Ff]ailed", dms(command, *words, "--replaced"))
     assert "2 MiB" in dms(stats.stats, "shop")
 
 
@@ -259,7 +259,7 @@ def test_an_instance_that_stands_by_says_what_it_waits_for(people: Any, dms: Any
     instance_row(deployment, people.node, desired="standby", prepared_at=timezone.now())
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
     for text in (page, dms(show.show, "of-bob")):
-        assert "standby" in text and "prepared; it starts when what it replaces has ended" in text
+        assert "Standby" in text and "prepared; it starts when what it replaces has ended" in text
     assert "standby" in dms(lists.get, "allocations")
 
 

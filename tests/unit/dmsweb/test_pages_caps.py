@@ -156,7 +156,7 @@ def test_why_and_why_not(people, handed_on):
     client, bob = people.client("alice"), people.identity("bob")
     page = text(client.get(URL, {"who": "bob", "can": f"{PATH}/new"}))
     assert 'class="chain"' in page
-    assert "allowed" in page
+    assert "<span>Allowed</span>" in page
     page = text(client.get(URL, {"who": bob.did, "can": "/dms/node/drain"}))
     assert "Missing:" in page
     assert f"./dms cap grant {bob.did} /dms/node/drain" in page
@@ -175,8 +175,8 @@ def test_what_only_another_site_can_tell_is_no_yes(people):
     own, stranger = people.node.identity.did, did_of(STRANGER.public)
     asked = {"who": own, "can": "/public/hello", "on": stranger}
     page = text(people.client("alice").get(URL, asked))
-    assert "<span>unknown</span>" in page
-    assert "<span>allowed</span>" not in page
+    assert "<span>Unknown</span>" in page
+    assert "<span>Allowed</span>" not in page
     assert "./dms invite --can /public/hello" in page
 
 

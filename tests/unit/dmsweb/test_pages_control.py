@@ -58,7 +58,7 @@ def test_a_queued_deployment_tells_its_place_everywhere(people):
     client = people.client("bob")
     for path in ("/deployments/", f"/deployments/{second.pk}/"):
         text = client.get(path).content.decode()
-        assert "queued" in text
+        assert "<span>Waiting" in text
         assert "place 2 of 2" in text
     assert "1 core wanted, 0 cores free" in client.get(f"/deployments/{queued.pk}/").content.decode()
     items = client.get("/api/v1/deployments/?ordering=created_at").json()["items"]
@@ -110,7 +110,7 @@ def test_draining_on_the_page_of_the_node(people):
     admin.post(f"{path}drain/", {"reason": "a new disk"})
     text = people.client("bob").get(path).content.decode()
     assert "a new disk" in text
-    assert "drained" in text
+    assert "Drained" in text
     assert people.client("bob").get("/api/v1/nodes/").json()["items"][0]["drain_reason"] == "a new disk"
     people.client("bob").post(f"{path}drain/", {"off": "1"})
     people.node.refresh_from_db()

@@ -326,7 +326,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
     row.attempts.update(cause="oom_killed", exit_code=137, ended_at=timezone.now())
     row.attempts.create(number=2, execution_id="second", why="oom_killed: more than 64 MiB")
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for words in ("restarting", "oom_killed: more than 64 MiB", "attempt 2"):
+    for words in ("Restarting", "oom_killed: more than 64 MiB", "attempt 2"):
         assert words in page
     path = f"/api/v1/allocations/{row.pk}/"
     assert people.client("bob").get(path).json()["restart_why"] == "oom_killed: more than 64 MiB"

@@ -33,14 +33,14 @@ def test_the_table_says_what_the_host_sees_of_each(people):
     peers = sites_make(14)
     with host_sees(seen_of(peers)):
         page = said(people.client("alice").get("/peers/"))
-    for text in ("alive", "it answered a probe", "since", "connected", "hello, status", "5.0", "1 ms"):
+    for text in ("Online", "it answered a probe", "since", "connected", "hello, status", "5.0", "1 ms"):
         assert text in row(page, peers[0]), text
     assert "no answer to our probe" in row(page, peers[7])
-    assert "suspected" in row(page, peers[7])
+    assert "Not answering" in row(page, peers[7])
     assert "not connected" in row(page, peers[8])
-    assert "gone" in row(page, peers[8])
+    assert "Gone" in row(page, peers[8])
     banned = row(page, peers[10])
-    for text in ("banned", "-2890.0", "ends", "messages that are malformed: 2, worth -2890"):
+    for text in ("Banned", "-2890.0", "ends", "messages that are malformed: 2, worth -2890"):
         assert text in banned, text
     assert "connected through lab000" in row(page, peers[12])
 
@@ -77,7 +77,7 @@ def test_without_a_host_the_rows_speak_and_the_page_says_why(people, monkeypatch
     client = people.client("alice")
     page = said(client.get("/peers/"))
     assert "this site uses only HTTPS" in page
-    assert "reachable" in row(page, peers[0])
+    assert "Online" in row(page, peers[0])
     assert "no way" in row(page, peers[1])
     assert said(client.get("/peers/?state=reachable")).count('id="peer-') == 1
     page = said(client.get(f"/peers/{peers[0].pk}/"))
@@ -91,7 +91,7 @@ def test_the_page_of_a_site_explains_its_score(people):
         page = said(client.get(f"/peers/{peers[10].pk}/"))
         good = said(client.get(f"/peers/{peers[0].pk}/"))
     for text in (
-        "banned",
+        "Banned",
         "The ban ends",
         "Messages that are malformed",
         "-2890.0",
@@ -100,7 +100,7 @@ def test_the_page_of_a_site_explains_its_score(people):
         assert text in page, text
     for text in ("/nunet/hello", "It greets, and answers a greeting", "It takes part"):
         assert text in good, text
-    assert "banned" not in good
+    assert "banned" not in good.lower()
 
 
 def test_hundreds_of_sites_cost_no_more_queries_than_ten(people):
@@ -132,8 +132,8 @@ def test_the_overview_sums_up_the_network(people):
         assert 'id="network"' not in said(people.client("bob").get("/"))
     for text in (
         "19 peers",
-        "14 alive",
-        "2 suspected",
+        "14 online",
+        "2 not answering",
         "and 1 unknown site in the network",
         "19 by libp2p",
         "connected to 14 sites",
@@ -183,7 +183,7 @@ def test_what_is_drawn_are_the_sites_and_the_links_that_were_measured(people):
     assert sites["lab008"]["rtt_ms"] is None
     assert (sites["lab010"]["colour"], sites["lab010"]["banned"]) == ("red", True)
     assert sites["lab012"]["relay"] == "lab000"
-    for text in ("11 alive", "1 suspected", "13 of 14 links measured"):
+    for text in ("11 online", "1 not answering", "13 of 14 links measured"):
         assert text in page, text
 
 

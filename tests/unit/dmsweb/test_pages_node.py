@@ -203,8 +203,8 @@ def test_what_else_runs_is_shown_to_administrators_and_counted_for_everybody(peo
 def test_the_list_says_since_when_a_machine_is_away_and_which_is_the_host(people):
     further = make_node("further")
     for seen, left, word in (
-        (timedelta(seconds=NUMBERS.node_lost_after_s + 1), None, "node lost"),
-        (timedelta(), timedelta(), "offline"),
+        (timedelta(seconds=NUMBERS.node_lost_after_s + 1), None, "Not answering"),
+        (timedelta(), timedelta(), "Offline"),
     ):
         now = timezone.now()
         Node.objects.filter(pk=further.pk).update(

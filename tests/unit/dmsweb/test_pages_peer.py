@@ -114,7 +114,7 @@ def test_the_page_of_a_site_tells_its_history_and_what_waits(people):
         other.did[-6:],
         "a" * 64,
         "nobody there",
-        "undelivered",
+        "Undelivered",
         "it broke",
         "of 30",
     ):
@@ -142,7 +142,7 @@ def test_a_site_is_blocked_with_a_reason_and_unblocked(people):
     page = said(client.get(path))
     assert "it floods us" in page
     assert "Unblock" in page
-    assert "blocked" in said(client.get("/peers/"))
+    assert "<span>Blocked</span>" in said(client.get("/peers/"))
     client.post(f"{path}block/", {"off": "1"})
     assert Peer.objects.get().blocked_at is None
     assert "is not blocked" in said(client.post(f"{path}block/", {"off": "1"}, follow=True))

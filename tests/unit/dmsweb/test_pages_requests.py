@@ -55,19 +55,19 @@ def words(people: Any, request: BidRequest) -> str:
 def test_it_says_what_was_answered_and_what_became_of_it(people: Any, lab: Peer) -> None:
     offered, refused = ask(lab, "ab" * 32), ask(lab, "cd" * 32, cores=9_000)
     said = words(people, offered)
-    for text in ("lab", "1 node, round 1", f"{people.node} for here: 0.50 EUR an hour", "offered"):
+    for text in ("lab", "1 node, round 1", f"{people.node} for here: 0.50 EUR an hour", "Offered"):
         assert text in said
     said = words(people, refused)
-    assert "refused" in said and "cores" in said and "EUR" not in said
+    assert "Refused" in said and "cores" in said and "EUR" not in said
     Bid.objects.filter(request=offered).update(valid_until=timezone.now() - timedelta(seconds=1))
-    assert "not taken" in words(people, offered)
+    assert "Not chosen" in words(people, offered)
     Bid.objects.filter(request=offered).update(verdict="lost")
-    assert words(people, offered).endswith("lost")
+    assert words(people, offered).endswith("Not chosen")
     deployment = people.deploy("alice")
     Deployment.objects.filter(pk=deployment.pk).update(site=lab.did, name="their-web")
     Bid.objects.filter(request=offered).update(verdict="won")
     BidRequest.objects.filter(pk=offered.pk).update(ensemble_id=deployment.pk)
-    assert words(people, offered).endswith("won their-web")
+    assert words(people, offered).endswith("Chosen their-web")
 
 
 def test_it_is_for_operators_and_teaches_them_while_it_is_empty(people: Any) -> None:

@@ -51,9 +51,9 @@ def section(page: str, key: str) -> str:
 def test_the_newest_round_says_who_bid_what_it_costs_and_why(spread: Spread) -> None:
     words = section(page_of(spread), "bids")
     for text in (
-        "round 2", "round 1", "rack-7 lab", "0.85", "rtt 0.25", "balance 0.10", "the least cost of 2 bids", "won",
+        "round 2", "round 1", "rack-7 lab", "0.85", "rtt 0.25", "balance 0.10", "the least cost of 2 bids", "Chosen",
         "GPU memory is too small (141 GiB wanted, 80 GiB available)", "port 80 is taken", "weights: price 4 · rtt 1",
-        "no connection", "it is <late>", "no bid",
+        "no connection", "it is <late>", "No bid",
     ):  # fmt: skip
         assert text in words
     assert "price 0.00" not in words
@@ -65,19 +65,19 @@ def test_the_newest_round_says_who_bid_what_it_costs_and_why(spread: Spread) -> 
 
 def test_what_another_site_has_is_shown_with_its_trouble(spread: Spread) -> None:
     words = section(page_of(spread), "parts")
-    for text in ("lab", "round 2", "back", "allocated", "no route to it", "3 tries without an answer"):
+    for text in ("lab", "round 2", "back", "In use", "no route to it", "3 tries without an answer"):
         assert text in words
     Part.objects.update(lost_at=timezone.now(), problem={"detail": "port 80 is taken"}, trouble="")
     page = page_of(spread)
-    assert "site lost" in section(page, "parts") and "port 80 is taken" in section(page, "parts")
-    assert "node lost" in section(page, "ensemble")
+    assert "Not answering" in section(page, "parts") and "port 80 is taken" in section(page, "parts")
+    assert "Not answering" in section(page, "ensemble")
 
 
 def test_the_ensemble_is_drawn_and_told_in_tables(spread: Spread) -> None:
     page = page_of(spread)
     words = section(page, "ensemble")
     assert "2 nodes, 1 edge" in words
-    assert "back rack-7 of lab unhealthy db unhealthy" in words
+    assert "back rack-7 of lab Unhealthy db unhealthy" in words
     assert "front – back ≤ 10 ms 9.4 ms near" in words
     assert page.count('<svg class="graph') == 2
     assert "9.4 of 10 ms" in page
@@ -307,11 +307,11 @@ def test_bids_are_shown_a_page_at_a_time_and_by_verdict_while_the_drawing_knows_
 
 def test_an_offer_of_a_round_that_placed_nothing_is_not_on_its_way_any_more(spread: Spread) -> None:
     spread.bid(spread.request, node_of(spread.peer, "late"), "back", "offered")
-    assert "not taken" not in section(page_of(spread), "bids")
+    assert "placed nothing" not in section(page_of(spread), "bids")
     spread.request.decided = True
     spread.request.save(update_fields=["decided"])
     words = section(page_of(spread), "bids")
-    assert "not taken this bidding round placed nothing" in words
+    assert "Not chosen this bidding round placed nothing" in words
 
 
 def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
@@ -324,19 +324,19 @@ def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
 
 def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> None:
     client = spread.people.client("bob")
-    assert "site lost" not in page_of(spread) + client.get("/deployments/").content.decode()
+    assert "Not answering" not in page_of(spread) + client.get("/deployments/").content.decode()
     Part.objects.update(lost_at=timezone.now())
     page = page_of(spread)
     words = section(page, "allocations")
-    assert "node lost it ran when this site last heard from lab" in words and words.count("running") == 1
+    assert "Not answering it ran when this site last heard from lab" in words and words.count("Running") == 1
     assert words.count("Restart") == 1
-    assert "site lost" in page[page.index("<h1") : page.index("</h1>")]
+    assert "Not answering" in page[page.index("<h1") : page.index("</h1>")]
     (row,) = client.get("/deployments/").context["listing"].rows
     assert (row.running, row.lost) == (1, 1) and row.where.endswith("1 of 2 running, 1 lost")
-    assert "site lost" in client.get("/deployments/").content.decode()
+    assert "Not answering" in client.get("/deployments/").content.decode()
     # Once it has ended nothing of it is lost any more.
     Part.objects.update(state=Part.State.ENDED)
-    assert "site lost" not in page_of(spread)
+    assert "Not answering" not in page_of(spread)
 
 
 def test_a_large_ensemble_scrolls_in_its_place_and_long_ids_are_short(spread: Spread) -> None:

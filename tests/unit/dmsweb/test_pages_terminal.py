@@ -68,6 +68,6 @@ def test_what_runs_on_a_lost_machine_offers_none(people, path):
     """Nobody there would answer: neither a terminal nor a restart."""
     Node.objects.filter(pk=people.node.pk).update(lost_at=timezone.now())
     page = people.client("bob").get(path.partition("terminal")[0]).content.decode()
-    assert "node lost" in page
+    assert "Not answering" in page
     assert path not in page
     assert 'data-open="control-dialog"' not in page

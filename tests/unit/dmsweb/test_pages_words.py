@@ -14,7 +14,8 @@ from node.machine.rules.quantities import GIB
 from node.models import Reservation
 from node.pages.rules.formats import cores, gib, short, since, span
 from node.pages.rules.meters import Meter
-from node.pages.rules.states import STATES, state_of
+from node.pages.rules.states import ACTIONS, STATES, deployment_word, state_of, word_of
+from tests.support.require import ROOT
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -90,9 +91,39 @@ def test_the_rules_colours():
     moving = {"Preparing", "Committing", "Provisioning", "Updating", "ShuttingDown"}
     assert {(state_of(name).colour, state_of(name).moving) for name in moving} == {("blue", True)}
     assert {state_of(name).colour for name in ("Running", "Completed")} == {"green"}
-    assert {state_of(name).colour for name in ("restarting", "draining", "suspected")} == {"orange"}
-    assert {state_of(name).colour for name in ("Failed", "node lost", "refused")} == {"red"}
+    assert {state_of(name).colour for name in ("restarting", "draining", "suspected", "node lost")} == {
+        "orange"
+    }
+    assert {state_of(name).colour for name in ("Failed", "refused")} == {"red"}
     assert {state_of(name).colour for name in ("waiting", "queued", "something new")} == {"grey"}
+
+
+@pytest.mark.parametrize(
+    ("status", "outcome", "queued", "word"),
+    [
+        ("Preparing", "", True, "Waiting"),
+        ("Preparing", "", False, "Finding a machine"),
+        ("Committing", "", False, "Finding a machine"),
+        ("Provisioning", "", False, "Starting"),
+        ("ShuttingDown", "", False, "Stopping"),
+        ("Completed", "completed", False, "Finished"),
+        ("Completed", "", False, "Finished"),
+        ("Completed", "stopped", False, "Stopped"),
+        ("Failed", "failed", False, "Failed"),
+    ],
+)
+def test_a_deployment_has_one_word(status, outcome, queued, word):
+    assert deployment_word(status, outcome, queued=queued) == word
+
+
+def test_a_service_has_the_words_of_its_deployment():
+    names = ("pending", "running", "completed", "terminated", "failed")
+    assert list(map(word_of, names)) == ["Starting", "Running", "Finished", "Stopped", "Failed"]
+
+
+def test_every_icon_of_the_table_is_in_the_sprite():
+    drawn = set((ROOT / "dmsweb/launch/icons.txt").read_text().split())
+    assert {one.icon for one in (*STATES.values(), *ACTIONS.values())} <= drawn
 
 
 amounts = st.integers(min_value=0, max_value=1 << 50)

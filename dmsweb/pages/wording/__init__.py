@@ -1,0 +1,1 @@
+"""Hints, reasons and timeline lines as a page shows them."""

@@ -1,0 +1,1 @@
+"""The words and links of pages, without Django."""

@@ -1,0 +1,72 @@
+"""Puts the product's own sentences into the words of its pages.
+
+Reasons and timeline lines are stored, sent by other sites and read by programs, so they keep the mission's terms.
+A page rewrites them when it shows them. Quoted text and the keys of a file stay as they are.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from node.pages.rules.states import word_of
+
+_QUOTED: Final = re.compile(r"""(`[^`]*`|"[^"]*"|(?<!\w)'[^']*'(?!\w))""")
+# A term stands alone: it is no part of a name, an image, a path or a key.
+_BEGIN: Final = r"(?<![\w./:=~$-])"
+_END: Final = r"(?![\w/=-]|[.:]\S)"
+# Alone, "node" may be a program or an image.
+_BEFORE_NODE: Final = "the|this|that|a|no|its|their|another|other|each|every|any|one|whose|host|worker|or|and"
+
+_SENTENCES: Final = (
+    (r"^provisioning$", "starting"),
+    (r"^shutting down$", "stopping"),
+    (r"^queued: ", "waiting: "),
+    (r"^shutdown (?=because|requested)", "stop "),
+    (r"^asking for bids again$", "looking for a machine again"),
+    (r"^placing here again$", "looking for a machine again"),
+    (r"^committing on ", "reserving room on "),
+    (r"^committed \d+ allocations?$", "room is reserved"),
+    (r"^committed for ", "room is reserved for "),
+    (r"^\d+ allocations? started$", "everything has started"),
+    (r"^all allocations have completed$", "everything has finished"),
+    (r"^(\S+) completed\b", r"\1 finished"),
+    (r"not placed: (?:here: )?", "no machine fits: "),
+    (r"answered for here\b", "answered"),
+    (r"\bshut (it|them) down\b", r"stop \1"),
+    (r"\braise allocations\.([\w-]+)\.resources\.ram\.size", r"give \1 more memory"),
+    (r"\braise allocations\.([\w-]+)\.resources\.disk\.size", r"give \1 more disk"),
+    (r"\braise allocations\.([\w-]+)\.max_runtime", r"give \1 a longer max_runtime"),
+    (_BEGIN + r"here\.(?=[A-Za-z0-9])", ""),
+)
+_TERMS: Final = (
+    ("an ensemble node", "a group"),
+    ("ensemble node(s?)", r"group\1"),
+    ("an ensemble", "a deployment"),
+    ("ensemble(s?)", r"deployment\1"),
+    ("an allocation", "a service"),
+    ("allocation(s?)", r"service\1"),
+    ("an orchestrator", "a managing site"),
+    ("orchestrator(s?)", r"managing site\1"),
+    (f"({_BEFORE_NODE}) node", r"\1 machine"),
+    ("nodes", "machines"),
+    ("onboarded", "offered"),
+)
+_RULES: Final = tuple(
+    (re.compile(pattern), words)
+    for pattern, words in (*_SENTENCES, *((_BEGIN + term + _END, words) for term, words in _TERMS))
+)
+_STATUS: Final = re.compile(r"\b(while|is|was) (Preparing|Committing|Provisioning|ShuttingDown|Completed)\b")
+
+
+def in_page_words(text: str) -> str:
+    """Return a sentence of the product with the terms of the pages."""
+    parts = _QUOTED.split(text)
+    parts[::2] = map(_rewritten, parts[::2])
+    return "".join(parts)
+
+
+def _rewritten(text: str) -> str:
+    for pattern, words in _RULES:
+        text = pattern.sub(words, text)
+    return _STATUS.sub(lambda found: f"{found[1]} {word_of(found[2]).lower()}", text)

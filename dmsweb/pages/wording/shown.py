@@ -1,0 +1,57 @@
+"""Draws a hint, a reason or a timeline line: with the terms of the pages, with names, and with links for commands."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from django.urls import reverse
+from django.utils.html import format_html, format_html_join
+from django.utils.safestring import SafeString
+
+from capabilities.audit.selectors import names_of
+from dmsweb.pages.wording.rules.commands import Command, pieces
+from dmsweb.pages.wording.rules.terms import in_page_words
+from node.pages.rules.formats import short
+
+DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")
+LONG_ID: Final = re.compile(rf"\b[0-9a-f]{{64}}|{DID.pattern}|\b12D3Koo[1-9A-HJ-NP-Za-km-z]{{40,}}")
+
+
+def as_text(sentence: str) -> str:
+    """Return a sentence as a page says it, for places that can hold no link."""
+    return "".join(_worded(one) if isinstance(one, str) else _named(one) for one in pieces(sentence))
+
+
+def with_links(sentence: str) -> SafeString:
+    """Return a sentence as a page says it, with a link in place of each command."""
+    return format_html_join(
+        "", "{}", ((_worded(one) if isinstance(one, str) else _linked(one),) for one in pieces(sentence))
+    )
+
+
+def _worded(text: str) -> str:
+    dids = DID.findall(text)
+    names = names_of(dids) if dids else {}
+    return LONG_ID.sub(lambda found: names.get(found[0]) or short(found[0]), in_page_words(text))
+
+
+def _named(command: Command) -> str:
+    if command.page is None:
+        return command.text
+    return f"the page {command.page.label}" if command.elsewhere else command.page.label
+
+
+def _linked(command: Command) -> str:
+    page = command.page
+    if page is None:
+        return format_html("<code>{}</code>", command.text)
+    if command.elsewhere:
+        return _named(command)
+    if not page.of_deployment:
+        address = reverse(page.route)
+    else:
+        address = (
+            reverse(page.route, args=[command.deployment]) if command.deployment else reverse("deployments")
+        )
+    return format_html('<a href="{}">{}</a>', address, page.label)

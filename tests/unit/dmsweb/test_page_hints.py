@@ -1,0 +1,113 @@
+"""Hints, reasons and timeline lines as a page shows them."""
+
+from __future__ import annotations
+
+import random
+import re
+
+import pytest
+from django.urls import reverse
+
+from dmsweb.pages.wording.rules.commands import PAGES, Command, pieces
+from dmsweb.pages.wording.shown import as_text, with_links
+from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
+
+
+@pytest.mark.parametrize(
+    ("hint", "shown"),
+    [
+        ("shut it down first: ./dms shutdown 0123abcd", 'stop it first: <a href="/deployments/0123abcd/">Stop</a>'),
+        ("./dms start 0123abcd here.main starts it", '<a href="/deployments/0123abcd/">Start</a> starts it'),
+        ("delete volumes (./dms volume list), or ask", 'delete volumes (<a href="/volumes/">Volumes</a>), or ask'),
+        ("`./dms user list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
+        ("set it: dms secret set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
+        ("ask for a new one: ./dms invite at that site", "ask for a new one: the page Sites at that site"),
+        ("start the site: ./dms up", "start the site: <code>./dms up</code>"),
+        ("deploy with --queue", "deploy with “Wait in the queue”"),
+        ("the image dms.local/base:1 of dms itself", "the image dms.local/base:1 of dms itself"),
+        ("<b> is no name: ./dms up <i>", "&lt;b&gt; is no name: <code>./dms up &lt;i&gt;</code>"),
+    ],
+)  # fmt: skip
+def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
+    assert with_links(hint) == shown
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [
+        ("committing on lab-1", "reserving room on lab-1"),
+        ("here.main started", "main started"),
+        ("here.main completed", "main finished"),
+        ("1 allocation started", "everything has started"),
+        ("not placed: here: cpu: 4 cores needed", "no machine fits: cpu: 4 cores needed"),
+        ("the deadline passed while Provisioning", "the deadline passed while starting"),
+        ("name an allocation of the ensemble", "name a service of the deployment"),
+        ("ask the node's owner", "ask the machine's owner"),
+        ("raise allocations.web.resources.ram.size, or less", "give web more memory, or less"),
+    ],
+)
+def test_a_line_has_the_terms_of_the_pages(line: str, shown: str) -> None:
+    assert as_text(line) == shown
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "the node:22 image is missing",
+        "exec: node: not found",
+        "allocations.web.ports is no list",
+        "write `results: [PATH]` under `allocations`",
+        "bob ran 'echo the ensemble'",
+        "my-ensemble and ensemble.yaml are at anywhere.example",
+    ],
+)
+def test_names_keys_and_quotations_stay(line: str) -> None:
+    assert as_text(line) == line
+
+
+@pytest.mark.django_db
+def test_a_did_becomes_its_name(people) -> None:
+    assert as_text(f"committed for {people.identity('bob').did}") == "room is reserved for bob"
+
+
+def test_every_command_in_a_hint_of_the_site_has_a_page_or_is_known_to_need_a_terminal() -> None:
+    hints = [text for path, text in said() if path.startswith(ROOMS[:3]) and re.search(r"\./dms [a-z]", text)]
+    assert len(hints) > 100
+    commands = {one.text for text in hints for one in pieces(text) if isinstance(one, Command)}
+    verbs = {text.split()[1].removesuffix(HOLE) for text in commands} - {""}
+    assert verbs - {name.split()[0] for name in PAGES} == set()
+    left = [one for text in hints for one in pieces(text) if isinstance(one, str) and "./dms" in one]
+    assert left == []
+
+
+def test_every_page_of_a_command_exists_and_so_does_the_command() -> None:
+    for verb, page in PAGES.items():
+        assert fault(verb) == "", verb
+        if page is not None:
+            assert reverse(page.route, args=["0123abcd"] if page.of_deployment else [])
+
+
+def test_no_hint_loses_text_or_gains_markup() -> None:
+    words = [
+        "./dms",
+        "dms",
+        "up",
+        "show",
+        "`",
+        "'",
+        '"',
+        "<b>",
+        "(",
+        ")",
+        ",",
+        ":",
+        "--x",
+        "shows",
+        "0123abcd",
+    ]
+    for seed in range(500):
+        chance = random.Random(seed)
+        hint = " ".join(chance.choices(words, k=chance.randrange(12)))
+        joined = "".join(one if isinstance(one, str) else one.text for one in pieces(hint))
+        assert joined.replace("`", "") == hint.replace("`", ""), seed
+        assert "<b>" not in with_links(hint), seed
