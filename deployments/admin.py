@@ -17,6 +17,7 @@ from capabilities.paging import under
 from deployments.ensemble.model import EXECUTORS, AllocationType
 from deployments.models import (
     DOCUMENTS,
+    AcceptedSite,
     Allocation,
     AllocationAttempt,
     AllocationSample,
@@ -25,6 +26,8 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
     ExecSession,
+    LendingPause,
+    OwnMachinesRule,
     PriceLimit,
     QueueGroup,
     Quota,
@@ -368,6 +371,29 @@ class PriceLimitAdmin(ReadOnlyAdmin):
 
     list_display = ["identity", "amount", "currency"]
     list_select_related = ["identity"]
+
+
+@admin.register(AcceptedSite)
+class AcceptedSiteAdmin(ReadOnlyAdmin):
+    """The other sites that people have accepted for their work."""
+
+    list_display = ["identity", "site", "created_at"]
+    list_select_related = ["identity"]
+
+
+@admin.register(OwnMachinesRule)
+class OwnMachinesRuleAdmin(ReadOnlyAdmin):
+    """The people and teams whose work stays on the machines of this site."""
+
+    list_display = ["__str__"]
+    list_select_related = ["identity", "team__organisation"]
+
+
+@admin.register(LendingPause)
+class LendingPauseAdmin(ReadOnlyAdmin):
+    """The pause of lending, while there is one; the page "Lending" begins and ends it."""
+
+    list_display = ["by", "created_at"]
 
 
 @admin.register(QueueGroup)

@@ -16,6 +16,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import point
 from deployments import messages, outside
 from deployments.allocation.selectors import current, silent_places
+from deployments.consent.rules import Machines
 from deployments.engine.preview import next_step_of
 from deployments.engine.wishes import allocation_start_ask, deployment_start
 from deployments.logs.query import LogQuery
@@ -23,6 +24,7 @@ from deployments.manifest import manifest_of
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_coming
 from deployments.open.selectors import publications, publications_of
+from deployments.plan.consent import demand_consent
 from deployments.price.services import demand_agreement, demand_agreement_again
 from deployments.queue.services.queue import standing
 from deployments.remote.services.parts import parts_ask_end
@@ -66,7 +68,12 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         deadline_s = (call.expires_at - call.now).total_seconds()
     given = read_given(request.ensemble, strict=request.strict)
     replaces = name_of(given.parsed.required(), request.name) if request.replace else ""
-    demand_agreement(call.invoker, call.node, given, agreed=request.agreed, replaces=replaces)
+    machines = Machines.meant(request.machines, call.source)
+    team = own_team(call.invoker, request.team, call.path) if request.team else None
+    demand_consent(call.invoker, call.node, given, request, machines=machines, team=team)
+    demand_agreement(
+        call.invoker, call.node, given, agreed=request.agreed, replaces=replaces, machines=machines, team=team
+    )
     deployment = deployment_submit(
         owner=call.invoker,
         node=call.node,
@@ -78,7 +85,8 @@ def deployment_new(call: Call, request: messages.NewDeploymentRequest) -> messag
         queue=request.queue,
         queue_s=request.queue_s,
         max_runtime_s=request.max_runtime_s,
-        team=own_team(call.invoker, request.team, call.path) if request.team else None,
+        team=team,
+        machines=machines,
         replace_same=request.replace,
         pull=request.pull,
     )

@@ -8,6 +8,7 @@ from typing import Any, Literal
 from pydantic import Field, ValidationInfo, field_validator
 
 from capabilities.rules.times import point
+from deployments.consent.rules import Machines
 from deployments.logs.query import CONTEXT_MAX, PREVIOUS, SEARCH_MAX, LogQuery
 from deployments.quota.rules import RUNTIME_MAX_S
 from deployments.rules.outcomes import Outcome
@@ -19,6 +20,10 @@ PUBLIC_SAYS = (
 OUTCOME_SAYS = f"How the deployment has ended: {', '.join(Outcome)}; left out until it ends."
 PULL_SAYS = "Ask the registries for the images that the tags name now, and run those."
 AGREED_SAYS = "Deploy it also if it costs more than the amount above which you want to be asked."
+MACHINES_SAYS = "Whose machines it may use: this site's `own`, also those of `accepted` sites, or `any`."
+CONSENT_SAYS = (
+    "Sites that have a place for it once its owner accepts them: site (DID), name, machines, price."
+)
 USAGE_SAYS = "With IncludeUsage: what each allocation uses now, as in /dms/node/allocation/stats."
 # The original writes a status as its place in this order.
 ORIGINAL_STATES = (
@@ -76,6 +81,7 @@ class NewDeploymentRequest(Message):
         "if that fails.",
     )
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
+    machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_SAYS} Default: any.")
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 
 

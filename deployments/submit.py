@@ -18,6 +18,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import own_nodes, sites_to_ask
+from deployments.consent.rules import Machines
 from deployments.content.services import pulled
 from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.document import ensemble_document
@@ -116,6 +117,7 @@ def deployment_submit(
     team: Team | None = None,
     replace_same: bool = False,
     pull: bool = False,
+    machines: Machines = Machines.ANY,
 ) -> Deployment:
     """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
 
@@ -157,6 +159,7 @@ def deployment_submit(
             predecessors=predecessors,
             owner=owner,
             team=team,
+            machines=machines,
             orchestrator=node,
             name=called,
             metadata=dict(config.metadata),

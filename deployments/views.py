@@ -13,6 +13,8 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from deployments.allocation.views import STATS, figures
+from deployments.consent.rules import CONSENT_NEEDED
+from deployments.consent.views import accept_posted, banner_of
 from deployments.ensemble import Parsed, Problem, parse
 from deployments.ensemble.keywords import keywords
 from deployments.ensemble.secrets import secrets_of
@@ -93,6 +95,7 @@ def deployment_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "public": publications_of(deployment.pk),
         "succession": succession_of(deployment, identity),
         "may_leave": deployment.pk in levels_of(identity),
+        **banner_of(request, deployment),
     }
     if context["may_start"] and deployment.status == states.FAILED and names_allowance(deployment.reasons):
         ensemble = readable(deployment.version_id)
@@ -170,10 +173,13 @@ def deployment_start(request: HttpRequest, pk: str) -> HttpResponse:
     deployment = get_object_or_404(visible_to(identity_of(request)), pk=pk)
     try:
         give_posted(request, deployment.owner)
+        accept_posted(request)
         answer = invoke(request, START, {"ID": deployment.pk, "Agreed": bool(request.POST.get("agreed"))})
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
             return render(request, "deployments/start.html", {"it": deployment, "question": refusal.detail})
+        if refusal.code == CONSENT_NEEDED and deployment.owner_id == identity_of(request).pk:
+            return render(request, "deployments/start.html", {"it": deployment, **refusal.members})
         messages.error(request, refusal.told)
     else:
         messages.info(request, f"{', '.join(answer['Started'])} of {deployment.name} starts again.")

@@ -12,8 +12,11 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.change import messages, selectors
 from deployments.change.outlook import Outlook, demand_price_agreed, outlook_of, outlook_of_first, what_stays
+from deployments.change.rights import is_guest
 from deployments.change.scale import change_scaled
 from deployments.change.services import Change, change_apply, change_of, lock
+from deployments.consent.rules import Machines
+from deployments.consent.services import machines_set
 from deployments.content.services import Counts
 from deployments.engine.update.changes import update_cancel, update_promote
 from deployments.messages import DeploymentRequest
@@ -93,19 +96,35 @@ def _target(deployment: Deployment, number: int | None) -> Version:
     return selectors.version_get(deployment, number) if number else selectors.version_before(deployment)
 
 
+def _choose(change: Change, machines: Machines | None) -> Change:
+    """Return the change with the choice of machines that its request makes. Nothing is stored yet."""
+    deployment = change.deployment
+    if machines and machines != deployment.machines:
+        if is_guest(deployment, change.author):
+            text = f"only {deployment.owner} may choose whose machines run {deployment.name}"
+            raise Refusal("not_authorized", text, status=403, hint="leave that choice out")
+        deployment.machines = machines
+    return change
+
+
 def applied(
     call: Call, change: Change, asked: messages.ChangeOptions, note: str = ""
 ) -> messages.UpdateResponse:
     """Apply a change as a request asks, and return the answer. `note` says what the site knows about it."""
+    before = change.deployment.machines
+    _choose(change, asked.machines)
     demand_price_agreed(change, agreed=asked.agreed)
-    version = change_apply(
-        change,
-        now=call.now,
-        note=": ".join(filter(None, (note, asked.note)))[:200],
-        canary=asked.canary,
-        deadline_s=asked.deadline_s,
-        base=asked.base_version,
-    )
+    with transaction.atomic():
+        if asked.machines and asked.machines != before:
+            machines_set(lock(change.deployment), asked.machines, call.invoker)
+        version = change_apply(
+            change,
+            now=call.now,
+            note=": ".join(filter(None, (note, asked.note)))[:200],
+            canary=asked.canary,
+            deadline_s=asked.deadline_s,
+            base=asked.base_version,
+        )
     number = (version or change.deployment.version).number
     return messages.UpdateResponse(id=change.deployment.pk, version=number, changed=version is not None)
 
@@ -121,17 +140,19 @@ def deployment_change_plan(call: Call, request: messages.ChangePlanRequest) -> m
     if request.ensemble is None:
         deployment = deployment_get(call.invoker, request.id or request.name, to=call.path)
         if request.replicas:
-            return planned(change_scaled(deployment, call.invoker, request.replicas, spread=request.spread))
+            scaled = change_scaled(deployment, call.invoker, request.replicas, spread=request.spread)
+            return planned(_choose(scaled, request.machines))
         target = _target(deployment, request.to)
-        plan = planned(_back(call, deployment, target))
+        plan = planned(_choose(_back(call, deployment, target), request.machines))
         return plan.model_copy(update={"to": target.number, "notes": [*plan.notes, VOLUMES_STAY]})
     found = deployment_get(call.invoker, request.id, to=call.path) if request.id else None
     given = read_given(request.ensemble, strict=request.strict)
     name = request.name or name_of(given.parsed.required())
     if found := found or selectors.applied_to(call.invoker, name, call.path):
-        return planned(_forth(call, found, given, pull=request.pull))
+        return planned(_choose(_forth(call, found, given, pull=request.pull), request.machines))
     demand_secrets(call.invoker, given.parsed.required())
-    answer = _answer(name, outlook_of_first(call.invoker, call.node, given, name))
+    machines = Machines.meant(request.machines, call.source)
+    answer = _answer(name, outlook_of_first(call.invoker, call.node, given, name, machines))
     volumes = volumes_told(call.invoker, given.parsed.required(), name)
     return answer.model_copy(update={"notes": [one.sentence for one in volumes]})
 
@@ -159,6 +180,7 @@ def _answer(name: str, outlook: Outlook) -> messages.ChangePlanResponse:
         price_before=outlook.price_before.document(),
         price_after=outlook.price_after.document(),
         ask=outlook.ask,
+        consent=[dict(one) for one in outlook.consent] or None,
     )
 
 

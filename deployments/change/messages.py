@@ -8,8 +8,9 @@ from pydantic import Field
 
 from deployments.change.rules.difference import Difference
 from deployments.change.selectors import Entry
+from deployments.consent.rules import Machines
 from deployments.ensemble.limits import SERVICE_COPIES
-from deployments.messages import AGREED_SAYS, PULL_SAYS, DeploymentRequest
+from deployments.messages import AGREED_SAYS, CONSENT_SAYS, MACHINES_SAYS, PULL_SAYS, DeploymentRequest
 from deployments.rules.names import NAME_MAX
 from node.actors.rules.message import Message
 
@@ -42,6 +43,9 @@ class ChangeOptions(Message):
         alias="DeadlineSeconds",
         gt=0,
         description="It goes back after so many seconds without progress; default: 600.",
+    )
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."
     )
     agreed: bool = Field(False, alias="Agreed", description=AGREED_SAYS)
 
@@ -102,6 +106,9 @@ class ChangePlanRequest(Message):
     spread: bool | None = Field(None, alias="Spread", description=SPREAD_SAYS)
     pull: bool = Field(False, alias="Pull", description=PULL_SAYS)
     strict: bool = Field(False, alias="Strict", description=STRICT_SAYS)
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."
+    )
 
 
 class ChangePlanResponse(Message):
@@ -124,6 +131,7 @@ class ChangePlanResponse(Message):
     price_before: dict[str, Any] = Field(alias="PriceBefore", description=PRICE_SAYS)
     price_after: dict[str, Any] = Field(alias="PriceAfter", description=PRICE_SAYS)
     ask: str = Field("", alias="Ask", description="Why the caller has to agree; empty: nothing to ask.")
+    consent: list[dict[str, Any]] | None = Field(None, alias="Consent", description=CONSENT_SAYS)
 
 
 class HistoryRequest(DeploymentRequest):

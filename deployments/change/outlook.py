@@ -13,6 +13,7 @@ from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import replaced_by
 from deployments.change.rules.difference import Difference, difference, with_gaps
 from deployments.change.services import Change
+from deployments.consent.rules import Machines, Stranger
 from deployments.engine.fitting import fit_of
 from deployments.ensemble import Parsed
 from deployments.ensemble.model import Ensemble
@@ -50,14 +51,15 @@ class Outlook:
     price_before: Total = Total()
     price_after: Total = Total()
     ask: str = ""
+    consent: tuple[Stranger, ...] = ()
 
 
-def outlook_of_first(owner: Identity, node: Node, given: Given, name: str) -> Outlook:
+def outlook_of_first(owner: Identity, node: Node, given: Given, name: str, machines: Machines) -> Outlook:
     """Return the outlook of an ensemble that would be a new deployment."""
-    made = plan(owner=owner, node=node, ensemble=given, usage=usage_of(node), name=name)
+    made = plan(owner=owner, node=node, ensemble=given, usage=usage_of(node), name=name, machines=machines)
     found = Difference(difference(Ensemble(), made.trial.ensemble).allocations)
     ask = question_about(limit_of(owner), made).why
-    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask)
+    return Outlook(found, made.placeable, tuple(made.reasons), Total(), made.price, ask, tuple(made.consent))
 
 
 def outlook_of(change: Change) -> Outlook:
@@ -80,23 +82,23 @@ def outlook_of(change: Change) -> Outlook:
     ]
     fits = not reasons
     gaps: Mapping[str, str] = {}
+    consent: tuple[Stranger, ...] = ()
     if fits and running:
         fit = fit_of(deployment, ensemble, usage_of(deployment.orchestrator), timezone.now())
-        fits, reasons, gaps = fit.fits, list(fit.reasons), fit.gaps
+        fits, reasons, gaps, consent = fit.fits, list(fit.reasons), fit.gaps, fit.consent
         prices |= {
             name: price_in(ensemble, name, bid.terms.price, bid.terms.rates) for name, bid in fit.bids.items()
         }
     elif fits:
         made = _planned(deployment, ensemble)
-        fits, reasons = made.placeable, made.reasons
+        fits, reasons, consent = made.placeable and not made.consent, made.reasons, tuple(made.consent)
         prices |= {one["subject"]: money_or_none(one["price"]) for one in made.placements}
     after = Total.of(with_standbys(prices, ensemble).values()) if fits else Total()
     limit = limit_of(change.author)
     asks = limit is not None and after.above(limit) and (ended or after.exceeds(before))
     ask = f"it costs {after.words}; your limit is {limit.words} an hour" if limit and asks else ""
-    return Outlook(
-        with_gaps(found, ensemble, gaps) if running else found, fits, tuple(reasons), before, after, ask
-    )
+    found = with_gaps(found, ensemble, gaps) if running else found
+    return Outlook(found, fits, tuple(reasons), before, after, ask, consent)
 
 
 def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:
@@ -108,6 +110,8 @@ def _planned(deployment: Deployment, ensemble: Ensemble) -> Plan:
         usage=usage_of(node),
         name=deployment.name,
         replace_same=deployment.status not in states.TERMINAL,
+        machines=Machines(deployment.machines),
+        team=deployment.team,
     )
 
 

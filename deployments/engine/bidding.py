@@ -13,6 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
+from deployments.consent.selectors import demand_reach, reach_of
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -21,7 +22,7 @@ from deployments.engine.update import moves
 from deployments.ensemble.members.networks import IN_NETWORKS
 from deployments.ensemble.model import Ensemble
 from deployments.models import Bid, BidRequest, Deployment
-from deployments.placement.services.choice import priced_of, round_decide
+from deployments.placement.services.choice import offer_of, priced_of, round_decide
 from deployments.placement.services.commit import commit_placement
 from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
@@ -134,6 +135,8 @@ class Bidder:
         remote = {name: bid for name, bid in winners.items() if bid.node.site}
         try:
             with transaction.atomic():
+                if remote:  # its owner may have changed their mind since the bids came
+                    demand_reach(reach_of(deployment), map(offer_of, priced_of(remote.values())))
                 enforce(
                     deployment.owner,
                     demand_in(deployment),

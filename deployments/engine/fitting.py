@@ -10,6 +10,8 @@ from typing import Any
 from django.db import transaction
 
 from deployments.bids.services.predecessors import Change
+from deployments.consent.rules import Stranger
+from deployments.consent.selectors import reach_of
 from deployments.engine.bidding import change_in, pinned, request_in
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
@@ -20,7 +22,7 @@ from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment
 from deployments.placement.services.choice import Priced
 from deployments.placement.services.neighbours import Neighbours, Placed
-from deployments.plan.services import previews, winners_of
+from deployments.plan.services import previews, strangers_for, winners_of, within
 from deployments.rules.reasons import Line
 from deployments.rules.versions import outline
 from node.machine.services.ledger import NOBODY_AHEAD
@@ -31,12 +33,14 @@ class Fit:
     """The winning bid for each ensemble node on which something starts, or the `reasons` why they do not fit.
 
     `gaps` says for running allocations why they would end before their successors start, beyond `Wanted.gap`.
+    `consent` has the sites with which it would fit, once the owner accepts them.
     """
 
     fits: bool = True
     reasons: tuple[Line, ...] = ()
     bids: Mapping[str, Priced] = field(default_factory=dict)
     gaps: Mapping[str, str] = field(default_factory=dict)
+    consent: tuple[Stranger, ...] = ()
 
 
 def fit_of(deployment: Deployment, ensemble: Ensemble, usage: Mapping[str, Any] | None, now: datetime) -> Fit:
@@ -75,12 +79,17 @@ def _tried(facts: Facts, deployment: Deployment, ensemble: Ensemble, usage: Mapp
     if not (names := [name for name in nodes if name not in staying]):
         return Fit(gaps=gaps)
     requested = request_in(facts, deployment, asked, names)
-    priced, lines = previews(requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD)
+    reach = reach_of(deployment, ensemble)
+    offered, lines = previews(
+        requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD, own_only=reach.own_only
+    )
+    priced, barred = within(reach, offered)
     standing = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(names))
     others = {row.ensemble_node: row.node for row in standing.select_related("node").defer("spec")}
     bids, against = winners_of(asked, names, priced, others)
     if against is not None:
-        return Fit(False, (*against, *lines))
+        consent = strangers_for(asked, names, offered, others, reach) if barred else ()
+        return Fit(False, (*barred, *against, *lines), consent=tuple(consent))
     return Fit(bids=bids, gaps=dict(_gaps(facts, deployment, asked, bids)) | gaps)
 
 

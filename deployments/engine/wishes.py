@@ -16,6 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.recovery import START
+from deployments.consent.selectors import demand_return
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.models import Allocation, Deployment
@@ -67,7 +68,9 @@ def allocations_restart_ask(allocations: Sequence[Allocation], *, actor: str, na
     """
     with _wishing(allocations[0]) as (deployment, _):
         rows = deployment.allocations.filter(pk__in=[one.pk for one in allocations])
-        for row in rows.exclude(desired=Desired.RETIRE).select_related("node"):
+        wanted = list(rows.exclude(desired=Desired.RETIRE).select_related("node"))
+        demand_return(deployment, (row for row in wanted if row.status in ALLOCATION_TERMINAL))
+        for row in wanted:
             _restart(deployment, row, actor, name)
 
 
@@ -95,6 +98,7 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
         return
     with _wishing(allocation) as (deployment, row):
         if row.startable and row.desired != Desired.RETIRE:
+            demand_return(deployment, [row])
             record(
                 deployment,
                 EventKind.ALLOCATION,
@@ -170,6 +174,7 @@ def deployment_start(
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
         starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
+        demand_return(deployment, (row for row in starting if row.desired != Desired.RETIRE))
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
         deployment.predecessors = predecessors
         deployment.attempt += 1  # what has run before belongs to no round of this launch

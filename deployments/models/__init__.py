@@ -9,6 +9,7 @@ from deployments.models.allocation import (
     AllocationTombstone,
 )
 from deployments.models.bids import Bid, BidRequest
+from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.deployment import DOCUMENTS, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
@@ -28,6 +29,7 @@ __all__ = [
     "RESTARTING",
     "STOPPING",
     "UNLISTED",
+    "AcceptedSite",
     "Access",
     "Allocation",
     "AllocationAttempt",
@@ -40,6 +42,8 @@ __all__ = [
     "DeploymentEvent",
     "ExecSession",
     "Job",
+    "LendingPause",
+    "OwnMachinesRule",
     "Part",
     "PriceLimit",
     "QueueGroup",

@@ -58,6 +58,13 @@ class Deployment(Recorded):
     with_people = models.BooleanField(
         default=False, editable=False, help_text="There are people with whom it is shared."
     )
+    machines = models.CharField(
+        max_length=8,
+        default="any",
+        db_default="any",
+        choices=[(one, one) for one in ("any", "accepted", "own")],
+        help_text="Whose machines it may use: those of any site, of sites that its owner accepts, or this site's own.",
+    )
     orchestrator = models.ForeignKey(Node, on_delete=models.PROTECT, related_name="orchestrated")
     site = models.CharField(
         max_length=160,

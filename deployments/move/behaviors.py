@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.consent.rules import Machines, Offered
+from deployments.consent.selectors import demand_reach, reach_for
 from deployments.ensemble.document import ensemble_document
 from deployments.messages import AGREED_SAYS, DeploymentRequest
+from deployments.models import Deployment
 from deployments.move.services import Route, deployment_move, route_of
+from deployments.plan.consent import offers_for
 from deployments.price.services import demand_agreement
 from deployments.selectors import deployment_get
 from deployments.volume.places import shown
@@ -84,15 +90,37 @@ def deployment_moved(call: Call, request: MoveRequest) -> MoveResponse:
     deployment = deployment_get(call.invoker, request.id, to=call.path)
     route = route_of(deployment, request.to, request.nodes)
     if route.origins and not request.dry_run:
+        _demand_consent(call, deployment, route)
         there = ensemble_document(route.ensemble)
         demand_agreement(
-            call.invoker, deployment.orchestrator, there, agreed=request.agreed, replaces=deployment.name
+            call.invoker,
+            deployment.orchestrator,
+            there,
+            agreed=request.agreed,
+            replaces=deployment.name,
+            machines=Machines(deployment.machines),
+            team=deployment.team,
         )
         route = deployment_move(
             deployment, call.invoker, request.to, request.nodes, now=call.now, deadline_s=request.deadline_s
         )
     to = route.target.name if route.target else ""
     return MoveResponse(id=deployment.pk, name=deployment.name, to=to, nodes=_nodes(route), notes=route.notes)
+
+
+def _demand_consent(call: Call, deployment: Deployment, route: Route) -> None:
+    """Raise Refusal if a move would take a deployment to a site that it may not use, or about which a page asks."""
+    chosen, target = Machines(deployment.machines), route.target
+    machines = Machines.meant(None, call.source) if chosen is Machines.ANY else chosen
+    reach = reach_for(deployment.owner, machines, deployment.team_id, route.ensemble)
+    if reach.allows(target.site) if target else reach.accepted is None:
+        return
+    left = () if target else (node.peer_id for node in route.origins.values())
+    there = replace(route.ensemble, exclude_peers=(*route.ensemble.exclude_peers, *left))
+    offers = [] if reach.own_only else offers_for(deployment, there, list(route.origins), reach)
+    if target and not offers:
+        offers = [Offered(name, target.site, target.name, None) for name in route.origins]
+    demand_reach(reach, offers, instead="choose a machine of this site")
 
 
 def _nodes(route: Route) -> list[MovedNode]:

@@ -8,14 +8,14 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
 from django.db import connections
 from django.utils import timezone
 
-from capabilities.models import Identity
+from capabilities.models import Identity, Team
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import Requested
@@ -26,6 +26,8 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.predecessors import outdated_at, predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
+from deployments.consent.rules import Machines, Reach, Stranger
+from deployments.consent.selectors import reach_for, strangers_in
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
@@ -37,6 +39,7 @@ from deployments.placement.services.choice import (
     explain_conflict,
     light_limits,
     matched,
+    offer_of,
     price_offered,
     problem_of,
     weights_for,
@@ -75,10 +78,11 @@ def previews(
     owner: Identity,
     ahead: Ahead,
     own_site: bool = False,
+    own_only: str = "",
 ) -> tuple[list[Priced], list[Line]]:
     """Return the bids of all nodes and sites for a plan, and the reasons of those that refuse.
 
-    With `own_site`, no other site is asked.
+    With `own_site`, no other site is asked. Nor is one with `own_only`, which then is a reason.
     """
     priced: list[Priced] = []
     reasons: list[Line] = []
@@ -100,6 +104,8 @@ def previews(
     if own_site:
         return priced, reasons
     listed, silent = sites_to_ask(requested)
+    if own_only:
+        return priced, reasons + silent_lines(dict.fromkeys((*listed, *silent), own_only))
     peers = list(Peer.objects.filter(did__in=listed))
     before = requested.claimant.predecessors.ids
     members = [predecessors_at(owner, before, peer) | outdated_at(requested.outdated, peer) for peer in peers]
@@ -149,6 +155,32 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
     return reasons
 
 
+def within(reach: Reach, priced: Sequence[Priced]) -> tuple[list[Priced], list[Line]]:
+    """Return the bids that count, and why each of the others does not."""
+    names = SiteNames()
+    barred = [one for one in priced if not reach.allows(one.node.site)]
+    lines = [reach.against(offer_of(one), names.name(one.node.site)) for one in barred]
+    return [one for one in priced if reach.allows(one.node.site)], lines
+
+
+def strangers_for(
+    ensemble: Ensemble,
+    names: Sequence[str],
+    priced: Sequence[Priced],
+    standing: Mapping[str, Node],
+    reach: Reach,
+) -> list[Stranger]:
+    """Return the sites that a person has to accept for these ensemble nodes to fit; none if that would not help."""
+    counted = {one.ensemble_node for one in priced if reach.allows(one.node.site)}
+    needed = [one for one in priced if reach.allows(one.node.site) or one.ensemble_node not in counted]
+    # First try to leave on accepted machines what has a bid there.
+    for bids in (needed, priced):
+        won, against = winners_of(ensemble, names, bids, standing)
+        if against is None:
+            return strangers_in(map(offer_of, won.values()), reach)
+    return []
+
+
 def winners_of(
     ensemble: Ensemble, names: Sequence[str], priced: Sequence[Priced], standing: Mapping[str, Node]
 ) -> tuple[dict[str, Priced], list[Line] | None]:
@@ -184,7 +216,11 @@ class Trial:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The plan for an ensemble. `would_queue`: it does not fit now, but may fit later."""
+    """The plan for an ensemble. `would_queue`: it does not fit now, but may fit later.
+
+    `consent` has the sites that would have a place once the owner accepts them. The plan counts on that, unless the
+    deployment would rather wait in the queue.
+    """
 
     trial: Trial
     placeable: bool
@@ -196,6 +232,7 @@ class Plan:
     totals: dict[str, Any] = field(default_factory=dict)
     price: Total = Total()
     warnings: list[Problem] = field(default_factory=list)
+    consent: list[Stranger] = field(default_factory=list)
 
 
 def plan(
@@ -208,6 +245,8 @@ def plan(
     name: str = "",
     replace_same: bool = False,
     queue_wanted: bool = False,
+    machines: Machines = Machines.ANY,
+    team: Team | None = None,
 ) -> Plan:
     """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
 
@@ -229,16 +268,34 @@ def plan(
     )
     ahead = queue.ahead_of(node, demand, owner=owner, deployment=deployment)
     requested = request_of(deployment, config)
-    priced, lines = previews(requested, usage, owner=owner, ahead=ahead, own_site=own_site)
+    alone = own_site or not Peer.objects.exists()
+    reach = Reach() if alone else reach_for(owner, machines, team.pk if team else None, config)
+    bids, lines = previews(
+        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=reach.own_only
+    )
+    priced, barred = within(reach, bids)
     problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
     placement = matched(problem)
+    consent = (
+        strangers_for(config, list(config.nodes), bids, {}, reach)
+        if barred and not placement.complete
+        else []
+    )
+    if consent and not (queue_wanted and queue.can_wait(deployment, config, placement.missing, lines)):
+        sites = frozenset(one["site"] for one in consent).union(reach.accepted or ())
+        today, reach = reach, replace(reach, accepted=sites)
+        priced, barred = within(reach, bids)
+        problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
+        placement = matched(problem)
+        won = (one for one in priced if placement.providers.get(one.ensemble_node) == str(one.node.pk))
+        consent = strangers_in(map(offer_of, won), today)
     nodes = {str(item.node.pk): item.node for item in priced}
     placement, disputes = explain_conflict(problem, placement, [item.terms.beside for item in priced])
     placed = _Placed(config, nodes, problem.offers, explain(problem, placement), priced)
     refused = quota_reasons(
         owner, demand, succeeds=called, predecessors=before, running_time_s=config.max_runtime_s or None
     )
-    missing, lines = placement.missing, disputes + lines
+    missing, lines = placement.missing, barred + disputes + lines
     reasons = [line(item, peer=node.name) for item in refused]
     would_queue = not (placement.complete or refused) and queue.can_wait(deployment, config, missing, lines)
     if not placement.complete:
@@ -248,7 +305,7 @@ def plan(
         )
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
-    standbys = _standbys(config, providers if placement.complete else {}, usage, owner, own_site=own_site)
+    standbys = _standbys(config, providers if placement.complete else {}, usage, owner, reach, own_site=alone)
     prices = [placed.price(name, key) for name, key in placement.providers.items()]
     prices += [price_offered(one) for listed in standbys.values() for one in listed]
     return Plan(
@@ -276,6 +333,7 @@ def plan(
             if len(found) < config.nodes[name].redundancy
         ]
         + tight_warnings(_tight(config, providers, priced), owner),
+        consent=consent,
     )
 
 
@@ -297,6 +355,7 @@ def _standbys(
     providers: Mapping[str, Node],
     usage: Mapping[str, Any] | None,
     owner: Identity,
+    reach: Reach,
     *,
     own_site: bool,
 ) -> dict[str, list[Priced]]:
@@ -305,7 +364,10 @@ def _standbys(
     for name, primary in providers.items():
         if wanted := config.nodes[name].redundancy:
             requested = Requested.of(config, [name]).for_standby([primary.peer_id])
-            priced, _ = previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=own_site)
+            alone = own_site or bool(reach.own_only)
+            priced, _ = within(
+                reach, previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=alone)[0]
+            )
             bids = {one.node.peer_id: one for one in priced}
             nodes = cheapest_first(config, priced).get(name, [])
             nodes.sort(key=lambda one: bool(one.site) and one.site == primary.site)

@@ -8,9 +8,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from capabilities.models import Identity
+from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.rules.request import needed_by_node
+from deployments.consent.rules import Machines
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.standby import standby_name
 from deployments.models import Bid, Deployment, PriceLimit
@@ -57,7 +58,13 @@ def limit_set(identity: Identity, value: Mapping[str, str]) -> Money | None:
 
 
 def question_of(
-    owner: Identity, node: Node, ensemble: str | Mapping[str, Any] | Given, *, replaces: str = ""
+    owner: Identity,
+    node: Node,
+    ensemble: str | Mapping[str, Any] | Given,
+    *,
+    replaces: str = "",
+    machines: Machines = Machines.ANY,
+    team: Team | None = None,
 ) -> Question:
     """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time.
 
@@ -67,7 +74,9 @@ def question_of(
     return (
         Question()
         if limit is None
-        else _question(limit, owner, node, ensemble, replaces, replace_same=bool(replaces))
+        else _question(
+            limit, owner, node, ensemble, replaces, replace_same=bool(replaces), machines=machines, team=team
+        )
     )
 
 
@@ -79,9 +88,18 @@ def _question(
     name: str = "",
     *,
     replace_same: bool = False,
+    machines: Machines,
+    team: Team | None,
 ) -> Question:
     made = plan(
-        owner=owner, node=node, ensemble=ensemble, usage=usage_of(node), name=name, replace_same=replace_same
+        owner=owner,
+        node=node,
+        ensemble=ensemble,
+        usage=usage_of(node),
+        name=name,
+        replace_same=replace_same,
+        machines=machines,
+        team=team,
     )
     return question_about(limit, made)
 
@@ -105,12 +123,16 @@ def demand_agreement(
     *,
     agreed: bool,
     replaces: str = "",
+    machines: Machines = Machines.ANY,
+    team: Team | None = None,
 ) -> None:
     """Raise Refusal if an ensemble costs more than its owner's limit and they have not agreed to that.
 
     People without a limit are never refused, so their programs need not know the member `Agreed`.
     """
-    if not agreed and (why := question_of(owner, node, ensemble, replaces=replaces).why):
+    if not agreed and (
+        why := question_of(owner, node, ensemble, replaces=replaces, machines=machines, team=team).why
+    ):
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
 
 
@@ -123,7 +145,13 @@ def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed:
     if limit is None:
         return
     why = _question(
-        limit, deployment.owner, deployment.orchestrator, deployment.ensemble, deployment.name
+        limit,
+        deployment.owner,
+        deployment.orchestrator,
+        deployment.ensemble,
+        deployment.name,
+        machines=Machines(deployment.machines),
+        team=deployment.team,
     ).why
     if not why and (last := total_of(deployment)).above(limit):
         why = f"it cost {last.words} the last time; your limit is {limit.words} an hour"

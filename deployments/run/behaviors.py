@@ -7,6 +7,9 @@ from typing import Annotated, Any
 from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import reach_of
+from deployments.messages import MACHINES_SAYS
 from deployments.models import Deployment
 from deployments.price.services import demand_agreement
 from deployments.rules.names import name_of
@@ -40,6 +43,9 @@ class RunRequest(Message):
     name: str = Field("", alias="Name", max_length=200, description="Default: DEPLOYMENT-SERVICE-run.")
     queue: bool = Field(False, alias="Queue", description="Wait if its node has no room now.")
     deadline_s: float | None = Field(None, alias="DeadlineSeconds", description="It must run by then.")
+    machines: Machines | None = Field(
+        None, alias="Machines", description=f"{MACHINES_SAYS} Default: as the deployment."
+    )
     agreed: bool = Field(False, alias="Agreed", description="Run it although its price is above the limit.")
 
 
@@ -72,7 +78,8 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     given = one_off_given(
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )
-    demand_agreement(call.invoker, call.node, given, agreed=request.agreed)
+    machines = request.machines or _inherited(deployment)
+    demand_agreement(call.invoker, call.node, given, agreed=request.agreed, machines=machines)
     project = deployment.name if deployment else name_of(ensemble)
     made = deployment_submit(
         owner=call.invoker,
@@ -82,8 +89,16 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         deadline_s=request.deadline_s,
         name=request.name or f"{project[:30]}-{request.service[:25]}-run",
         queue=request.queue,
+        machines=machines,
     )
     return RunResponse(ensemble_id=made.pk)
+
+
+def _inherited(deployment: Deployment | None) -> Machines:
+    """Return the choice of a deployment for a command with its secrets. The command does not belong to its team."""
+    if deployment is None:
+        return Machines.ANY
+    return Machines.OWN if reach_of(deployment).own_only else Machines(deployment.machines)
 
 
 def _own(call: Call, key: str) -> Deployment:

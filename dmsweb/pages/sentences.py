@@ -80,6 +80,12 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/open/token/new": "create a token for [port {Port} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/open/token/revoke": "revoke a service token of {EnsembleID:deployment}",
     "/dms/node/deployment/price/limit": "choose above which price to be asked",
+    "/dms/node/deployment/consent/accept": Either(
+        "Accept", True, "accept the site {Site} for their work", "take back the acceptance of the site {Site}"
+    ),
+    "/dms/node/deployment/consent/own": Either(
+        "Only", True, "choose own machines only[ for {Team:team}]", "allow other owners' machines[ for {Team:team}]"
+    ),
     "/dms/node/deployment/move": "move {ID:deployment}[ to {To}]",
     "/dms/node/deployment/prune": "delete ended deployments",
     "/dms/node/deployment/publish": "choose who may open [port {Port} of ]{EnsembleID:deployment}",

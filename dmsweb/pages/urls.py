@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from django.urls import include, path
 
+from deployments.consent.views import work_places
 from deployments.pages.quota import quota_page
 from deployments.price.views import price_limit
 from dmsweb.accounts import views as people
@@ -30,6 +31,7 @@ urlpatterns = [
     path("tls/allowed", tls_allowed),
     path("account/quota/", quota_page, name="quota"),
     path("account/price/", price_limit, name="price-limit"),
+    path("account/machines/", work_places, name="work-places"),
     path("account/device/", device, name="device"),
     path("account/tokens/", token.tokens, name="tokens"),
     path("account/tokens/<str:key>/revoke/", token.token_end, name="token-revoke"),

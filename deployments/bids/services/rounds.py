@@ -22,19 +22,22 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_named
+from deployments.consent.rules import CONSENT, OWN_ONLY, STAYS, Offered, Reach
+from deployments.consent.selectors import reach_of
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rights.services import rights_on
 from deployments.rules import states
 from deployments.rules.paths import COMMIT, PART
 from deployments.rules.reasons import Line, complete, line
 from deployments.version.selectors import ensemble_in
+from node.capability.rules.money import money_or_none
 from node.machine.services.capacity import Fitting
 from node.machine.services.hardware import usage_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
 from node.models import Node, Peer
 from node.outside import OUTSIDE
 from node.peers.selectors.agreements import allowed_at, may_ask
-from node.peers.selectors.names import SiteNames
+from node.peers.selectors.names import SiteNames, site_name
 from node.peers.services.host import host_up
 from node.peers.services.remote_nodes import node_learn, peer_keys
 
@@ -64,7 +67,10 @@ def round_open(
     asked, silent = sites_to_ask(requested, (_without_parts() if standby else {}) | without)
     if standby:
         silent = {did: why for did, why in silent.items() if why != EXCLUDED}  # it is there already
-    others = asked or (silent and OUTSIDE.network is not None and host_up()) or _has_remote_edges(deployment)
+    others = asked or (silent and OUTSIDE.network is not None and host_up())
+    if (asked or silent) and (why := reach_of(deployment).own_only):
+        asked, silent, others = [], dict.fromkeys((*asked, *silent), why), False
+    others = others or _has_remote_edges(deployment)
     row = BidRequest.objects.create(
         deployment=deployment,
         ensemble_id=deployment.pk,
@@ -236,7 +242,11 @@ def request_for(request: BidRequest, peer: Peer) -> dict[str, Any] | None:
 
 
 def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
-    """Store the valid bids and refusals of a site's answer, and note what is wrong with the others."""
+    """Store the valid bids and refusals of a site's answer, and note what is wrong with the others.
+
+    The bid of a site that the deployment may not use is stored as a refusal, so no placement ever sees it.
+    """
+    reach = reach_of(request.deployment) if request.deployment else Reach()
     faults: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
     keys = peer_keys(peer)
@@ -262,12 +272,16 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
         node = node_learn(peer, answer.peer, answer.handle, answer.location)
         told = answer.reasons or answer.terms.beside
         reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
+        barred = not (answer.reasons or reach.allows(peer.did))
+        if barred:
+            offer = Offered(answer.ensemble_node, peer.did, str(node), money_or_none(answer.terms.price))
+            reasons = [reach.against(offer, site_name(peer.did))]
         Bid.objects.get_or_create(
             request=request,
             node=node,
             ensemble_node=answer.ensemble_node,
             defaults={
-                "verdict": Bid.Verdict.REFUSED if answer.reasons else Bid.Verdict.OFFERED,
+                "verdict": Bid.Verdict.REFUSED if answer.reasons or barred else Bid.Verdict.OFFERED,
                 "bid": answer.document,
                 "reasons": reasons,
                 "valid_until": answer.terms.valid_until,
@@ -358,14 +372,15 @@ def round_old(request: BidRequest, now: datetime) -> bool:
 def reasons_of(request: BidRequest) -> list[Line]:
     """Return the reasons of all refusals, and of all sites that did not answer.
 
-    Refusals of nodes other than the pinned one come last: they do not help the person who pinned it.
+    Refusals of nodes other than the pinned one come last: they do not help the person who pinned it. A bid that
+    only lacks the owner's consent comes first.
     """
     found = [
         reason
         for reasons in request.bids.order_by("pk").values_list("reasons", flat=True)
         for reason in reasons or []
     ]
-    found.sort(key=lambda reason: reason.get("check") == "peer")
+    found.sort(key=lambda reason: (reason.get("check") == "peer", reason.get("check") != CONSENT))
     silent = silent_lines(request.unanswered)
     first = [reason for reason in found if reason.get("check") != "peer"]
     return first + silent + found[len(first) :]
@@ -373,6 +388,8 @@ def reasons_of(request: BidRequest) -> list[Line]:
 
 def silent_lines(why: Mapping[str, str]) -> list[Line]:
     """Return why sites did not bid, by DID, as reasons."""
+    if stays := next((text for text in why.values() if text.startswith(STAYS)), ""):
+        return [complete({"subject": "a bid", "check": OWN_ONLY, "message": stays})]
     names = SiteNames()
     return [
         complete(

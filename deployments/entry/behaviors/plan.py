@@ -6,8 +6,10 @@ from typing import Any
 
 from pydantic import Field
 
+from capabilities.people.services import team_get
+from deployments.consent.rules import Machines
 from deployments.engine.preview import launch_of
-from deployments.messages import NewDeploymentRequest, PlannedAction
+from deployments.messages import CONSENT_SAYS, NewDeploymentRequest, PlannedAction
 from deployments.plan.services import plan
 from deployments.secret.services import demand_secrets
 from deployments.submit import read_given
@@ -52,6 +54,7 @@ class PlanResponse(Message):
         description="Volumes that it mounts by name: name, exists, similar (an existing name close to a new one), "
         "note (a sentence, if there is more to say).",
     )
+    consent: list[dict[str, Any]] | None = Field(None, description=CONSENT_SAYS)
 
 
 @behavior("/dms/node/deployment/plan", request=NewDeploymentRequest, response=PlanResponse)
@@ -68,6 +71,8 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         name=request.name,
         replace_same=request.replace,
         queue_wanted=request.queue,
+        machines=Machines.meant(request.machines, call.source),
+        team=team_get(call.invoker, request.team) if request.team else None,
     )
     config, called = made.trial.ensemble, made.trial.deployment.name
     return PlanResponse(
@@ -82,4 +87,5 @@ def deployment_plan(call: Call, request: NewDeploymentRequest) -> PlanResponse:
         price=made.price.document(),
         warnings=[problem.document() for problem in (*given.parsed.doubts, *made.warnings)],
         volumes=[volume.document() for volume in volumes_told(call.invoker, config, called)],
+        consent=[dict(one) for one in made.consent] or None,
     )

@@ -10,6 +10,8 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
+from deployments.consent.rules import CONSENT_NEEDED
+from deployments.consent.views import accept_posted
 from deployments.engine.update.changes import running_on
 from deployments.pages.change.views import allowed
 from node.capability.rules.money import ABOVE_LIMIT
@@ -38,6 +40,7 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
     if request.method == "POST":
         asked = {"ID": pk, "To": form.get("to", ""), "Nodes": form.getlist("node")}
         try:
+            accept_posted(request)
             context["route"] = invoke(request, MOVE, asked | {"DryRun": True})
             if (
                 "move" in form
@@ -46,8 +49,9 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
                 messages.info(request, f"{deployment.name} begins to move.")
                 return redirect("deployment", pk=pk)
         except Refusal as refusal:
-            context["question" if refusal.code == ABOVE_LIMIT else "refusal"], status = (
-                refusal,
-                refusal.status,
-            )
+            status = refusal.status
+            if refusal.code == CONSENT_NEEDED and deployment.owner_id == identity_of(request).pk:
+                context["consent"] = refusal.members["consent"]
+            else:
+                context["question" if refusal.code == ABOVE_LIMIT else "refusal"] = refusal
     return render(request, "deployments/change/move.html", context, status=status)

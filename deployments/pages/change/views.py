@@ -17,6 +17,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.change import selectors
 from deployments.change.messages import NUMBER_MAX, ChangePlanResponse
 from deployments.change.selectors import UPDATE
+from deployments.consent.views import accept_posted
 from deployments.models import Deployment, Version
 from deployments.pages.allowances import give_posted, lacking_in_text
 from deployments.pages.change.forms import ServiceForm, forms_for, forms_sent, written_into
@@ -62,6 +63,7 @@ def deployment_change(request: HttpRequest, pk: str) -> HttpResponse:
     sent = forms_sent(request.POST)
     try:
         give_posted(request, deployment.owner)
+        accept_posted(request)
         edited = written_into(converted(text, deployment.name), sent)
         if edited is None:
             return _editor(request, deployment, draft, forms=sent)
@@ -86,7 +88,10 @@ def deployment_rollback(request: HttpRequest, pk: str, number: int) -> HttpRespo
     deployment = allowed(request, pk, ROLLBACK)
     version = _version(deployment, str(number)) or deployment.version
     refusal = None
-    if request.method == "POST":
+    if "accept" in request.POST:
+        with refusals_told(request):
+            accept_posted(request)
+    elif request.method == "POST":
         refusal = _apply(request, deployment, ROLLBACK, {"ID": pk, "To": version.number})
         if refusal is None:
             return redirect("deployment", pk=pk)
@@ -186,6 +191,7 @@ def _review(
         "entries": selectors.entries_of(recent),
         "refusal": None if told else refusal,
         "sent": request.POST,
+        "consent": plan.consent if deployment.owner_id == identity_of(request).pk else None,
     }
     return render(
         request, "deployments/change/review.html", context, status=refusal.status if refusal else 200

@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import needed_by_node, price_of
 from deployments.bids.rules.signed import Terms
 from deployments.bids.services.bid_terms import GPU_NODES, PORTS, in_units, port_units
+from deployments.consent.rules import Offered
 from deployments.ensemble.copies import nodes_apart
 from deployments.ensemble.model import EdgeSpec, Ensemble
 from deployments.graph.selectors import providers_graph
@@ -337,6 +338,11 @@ def comparison(
 def price_offered(item: Priced) -> Money | None:
     """Return the price of a bid for an hour; None if it names none."""
     return money_or_none(item.terms.price)
+
+
+def offer_of(item: Priced) -> Offered:
+    """Return a bid as a person is asked about it."""
+    return Offered(item.ensemble_node, item.node.site, item.node.name, price_offered(item))
 
 
 def _currency(ensemble: Ensemble, prices: Sequence[Money | None]) -> str:

@@ -48,6 +48,7 @@ A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
 D: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/new /dms/node/deployment/plan
 D: /dms/node/deployment/price /dms/node/deployment/price/limit
+D: /dms/node/deployment/consent/get /dms/node/deployment/consent/accept /dms/node/deployment/consent/own
 D: /dms/node/deployment/prune /dms/node/deployment/publish /dms/node/deployment/shutdown
 D: /dms/node/allocation/inbox/start
 V: /dms/node/allocation/inbox/health /dms/node/allocation/inbox/health/register
@@ -210,6 +211,7 @@ V: POST:vm-images/<int:pk>/delete/
 V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/
 V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
+D: account/machines/ POST:account/machines/
 D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POST:vm-images/
 OP: POST:queue/ POST:account/quota/ POST:nodes/<uuid:pk>/benchmark/ POST:nodes/<uuid:pk>/capability/
 OP: POST:nodes/<uuid:pk>/drain/ POST:nodes/<uuid:pk>/offboard/ POST:nodes/<uuid:pk>/onboard/

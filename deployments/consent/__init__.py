@@ -1,0 +1,1 @@
+"""The choice of people and teams whether their work may run on the machines of other owners."""

@@ -1,0 +1,101 @@
+"""The machines that a deployment may use, and the question before it first uses those of another owner."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple, TypedDict
+
+from capabilities.rules.refusal import Refusal
+from deployments.rules.reasons import PASSING, Line, complete
+from node.capability.rules.money import Money, Total
+
+CONSENT_NEEDED: Final = "consent_needed"
+OWN_ONLY: Final = "own_machines_only"
+# The check of a bid that does not count, because its site is not accepted.
+CONSENT: Final = "consent"
+# So begins the reason why no other site is asked.
+STAYS: Final = "it may use only the machines of this site"
+
+
+class Machines(StrEnum):
+    """The choice of one deployment. `ACCEPTED`: this site's machines, and those of sites that its owner accepts."""
+
+    ANY = "any"
+    ACCEPTED = "accepted"
+    OWN = "own"
+
+    @classmethod
+    def meant(cls, asked: Machines | None, source: str) -> Machines:
+        """Return the choice of a request. A page can ask its person, and a program cannot."""
+        return asked or (cls.ACCEPTED if source in ("web", "admin") else cls.ANY)
+
+
+@dataclass(frozen=True, slots=True)
+class Reach:
+    """The other sites on which a person's work may be placed: all if `accepted` is None.
+
+    `own_only` says why it may use none, whatever is accepted.
+    """
+
+    person: str = ""
+    own_only: str = ""
+    accepted: frozenset[str] | None = None
+
+    def allows(self, site: str) -> bool:
+        """Say whether the work may run on the site with this DID; an empty one is this site."""
+        return not site or (not self.own_only and (self.accepted is None or site in self.accepted))
+
+    def against(self, offer: Offered, name: str) -> Line:
+        """Return why the offer of the site with this name does not count."""
+        where = {"subject": offer.subject, "peer": offer.machine}
+        if self.own_only:
+            return complete(where | {"check": OWN_ONLY, "message": self.own_only})
+        price = Total.of([offer.price]).words
+        text = f"{name} could run it{f' ({price})' if price else ''}, but {self.person} has not accepted that site"
+        hint = f"{self.person} can accept {name} on the page “Where my work runs”"
+        # A deployment in the queue keeps waiting, because the person may still accept.
+        return complete(where | {"check": CONSENT, "message": text, "hint": hint, "passing": PASSING})
+
+
+class Offered(NamedTuple):
+    """The offer of a machine of another site for one ensemble node."""
+
+    subject: str
+    site: str
+    machine: str
+    price: Money | None
+
+
+class Stranger(TypedDict):
+    """A site that a person is asked to accept, with the machines that it offers and their price for an hour."""
+
+    site: str
+    name: str
+    machines: list[str]
+    price: str
+
+
+def stranger_of(site: str, name: str, offers: Iterable[Offered]) -> Stranger:
+    """Return the question about one site. Where several of its machines offer the same, the dearest one counts."""
+    its = sorted(
+        (one for one in offers if one.site == site), key=lambda one: one.price.amount if one.price else 0
+    )
+    dearest = {one.subject: one for one in its}.values()
+    machines = sorted({one.machine for one in dearest})
+    return Stranger(
+        site=site, name=name, machines=machines, price=Total.of(one.price for one in dearest).words
+    )
+
+
+def consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal:
+    """Return the refusal of work that would run on sites which its owner has not accepted."""
+    names = " and ".join(f"{one['name']} ({one['price'] or 'no price'})" for one in strangers)
+    return Refusal(
+        CONSENT_NEEDED,
+        f"it would run at {names}, whose owner can read its files and secrets, and {person} has not accepted that",
+        status=409,
+        hint=f"{person} can accept it on a page, or with /dms/node/deployment/consent/accept",
+        consent=list(strangers),
+    )
