@@ -27,6 +27,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("usage/", include("deployments.usage.urls")),
     path("jobs/", include("deployments.remote.urls")),
     path("peers/", include("node.peers.urls")),
+    path("help/", include("dmsweb.manual.urls")),
     path("join/", landing, name="invitation"),
     path("", include("dmsweb.pages.urls")),
 ]

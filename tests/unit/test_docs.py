@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from dataclasses import fields
 from pathlib import Path
 
 import click
 import pytest
 
+from capabilities.rules.numbers import Numbers
 from dmsweb.cli.main import cli
+from dmsweb.manual.references import references
+from dmsweb.manual.references.variables import GROUPS
 from tests.support.require import ROOT
 
 ROOMS = ("workers", "deployments", "node", "capabilities", "dmsweb")
@@ -72,6 +76,23 @@ def test_each_page_is_linked_from_the_readme() -> None:
     assert [
         page.name for page in PAGES if page.parent == ROOT / "docs" and f"docs/{page.name}" not in linked
     ] == []
+
+
+def test_the_generated_files_are_those_of_the_code() -> None:
+    stale = [name for name, text in references().items() if (ROOT / "docs" / name).read_text("utf-8") != text]
+    assert stale == [], "make them again: python manage.py manual"
+
+
+def test_the_reference_has_every_command() -> None:
+    listed = set(re.findall(r"(?m)^### dms (\S+)$", references()["commands.md"]))
+    assert set(cli.list_commands(click.Context(cli))) - listed == set()
+
+
+def test_the_code_reads_each_listed_variable() -> None:
+    files = (path for room in ROOMS for path in (ROOT / room).rglob("*.py") if "manual" not in path.parts[-3:])
+    read = {name for path in files for name in re.findall(r'"([A-Z][A-Z0-9_]+)"', path.read_text("utf-8"))}
+    read |= {f"DMS_{field.name.upper()}" for field in fields(Numbers)}
+    assert {one.name for group in GROUPS.values() for one in group} - read == set()
 
 
 def test_named_tests_exist() -> None:

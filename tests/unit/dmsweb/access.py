@@ -154,6 +154,7 @@ TEAM_V: deployments/<str:owner>/<str:name>/
 TEAM_V: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
 TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
 V: open/<str:name>/
+V: help/ help/<slug:name>/ help/file/<path:name>
 EVERYBODY: tls/allowed
 TEAM_D: deployments/<str:pk>/publish/<str:allocation>/<int:port>/
 TEAM_D: POST:deployments/<str:pk>/publish/<str:allocation>/<int:port>/

@@ -1,0 +1,67 @@
+"""The files of the manual, and its table of contents, which is the tables of the README."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from capabilities.rules.product import ROOT
+
+DOCS = ROOT / "docs"
+HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
+# | [Title](docs/name.md) | topic |
+ROW = re.compile(r"^\| (.+) \| (.+) \|$", re.MULTILINE)
+LINK = re.compile(r"\[([^\]]+)\]\(docs/([\w-]+)\.md\)")
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One page in the table of contents."""
+
+    name: str
+    title: str
+    topic: str
+
+
+@dataclass(frozen=True, slots=True)
+class Chapter:
+    """The pages for one thing that people want to do."""
+
+    title: str
+    entries: tuple[Entry, ...]
+
+
+@cache
+def chapters() -> tuple[Chapter, ...]:
+    """Return each heading of the README whose table lists pages."""
+    _, *parts = HEADING.split((ROOT / "README.md").read_text(encoding="utf-8"))
+    found = (Chapter(title, _entries(text)) for title, text in zip(parts[::2], parts[1::2], strict=True))
+    return tuple(chapter for chapter in found if chapter.entries)
+
+
+def _entries(text: str) -> tuple[Entry, ...]:
+    return tuple(
+        Entry(name, title, topic.replace("`", ""))
+        for links, topic in ROW.findall(text)
+        for title, name in LINK.findall(links)
+    )
+
+
+def chapter_of(name: str) -> Chapter | None:
+    """Return the chapter that lists the page."""
+    return next((one for one in chapters() if any(entry.name == name for entry in one.entries)), None)
+
+
+@cache
+def sources() -> dict[str, Path]:
+    """Return the Markdown of each page by its name. Addresses are looked up here, and never joined to a path."""
+    return {path.stem: path for path in sorted(DOCS.glob("*.md"))}
+
+
+@cache
+def attachments() -> dict[str, Path]:
+    """Return the pictures and documents to which pages link, by their paths in `docs/`."""
+    files = (*DOCS.glob("*.json"), *DOCS.glob("pictures/*"))
+    return {path.relative_to(DOCS).as_posix(): path for path in files}

@@ -1,0 +1,134 @@
+"""Turns the Markdown of a page into HTML and into sections for the search.
+
+A process does so when somebody first reads the page, so the manual needs no build and adds nothing to a site's start.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import cache
+from itertools import pairwise
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from django.urls import reverse
+from django.utils.safestring import SafeString
+
+from dmsweb.manual.contents import attachments, sources
+
+if TYPE_CHECKING:
+    from markdown_it.token import Token
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    """A heading, and the plain text up to the next one."""
+
+    level: int
+    title: str
+    anchor: str
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Page:
+    """One page of the manual. Its first section has its title."""
+
+    name: str
+    html: SafeString
+    sections: tuple[Section, ...]
+
+    @property
+    def title(self) -> str:
+        """The page's first heading."""
+        return self.sections[0].title
+
+    @property
+    def outline(self) -> list[Section]:
+        """The main sections below the title."""
+        return [section for section in self.sections if section.level == 2]
+
+
+@cache
+def page_of(name: str) -> Page:
+    """Return the page that `sources` has under this name."""
+    return parse(name, sources()[name].read_text(encoding="utf-8"))
+
+
+def parse(name: str, markdown: str) -> Page:
+    """Return the page with this text. HTML in the text is shown as text."""
+    from markdown_it import MarkdownIt  # only Help needs it, so other processes do not load it
+
+    reader = MarkdownIt("commonmark", {"html": False}).enable("table")
+    tokens = reader.parse(markdown)
+    sections = tuple(_sections(tokens))
+    _label_cells(tokens)
+    for token in tokens:
+        _relink(token.children or [])
+    return Page(name, SafeString(reader.renderer.render(tokens, reader.options, {})), sections)
+
+
+def _sections(tokens: Sequence[Token]) -> Iterator[Section]:
+    """Yield the sections, and give each heading the anchor that it has on GitHub, so that the same links work."""
+    seen: Counter[str] = Counter()
+    starts = [place for place, token in enumerate(tokens) if token.type == "heading_open"]
+    for start, end in pairwise([*starts, len(tokens)]):
+        title = _plain(tokens[start + 1])
+        words = re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
+        anchor = f"{words}-{seen[words]}" if seen[words] else words
+        seen[words] += 1
+        tokens[start].attrSet("id", anchor)
+        text = " ".join(" ".join(map(_plain, tokens[start + 2 : end])).split())
+        yield Section(int(tokens[start].tag[1]), title, anchor, text)
+
+
+def _plain(token: Token) -> str:
+    if token.children is not None:
+        return "".join(map(_plain, token.children))
+    return " " if token.type == "softbreak" else token.content
+
+
+def _label_cells(tokens: Sequence[Token]) -> None:
+    """Give each cell the name of its column: on a phone, a row is a card without the table's head."""
+    columns: list[str] = []
+    column = 0
+    for token, content in pairwise(tokens):
+        if token.type == "table_open":
+            columns = []
+        elif token.type == "th_open":
+            columns.append(_plain(content))
+            token.attrs = {}  # an alignment would be an inline style, which the site's policy forbids
+        elif token.type == "tr_open":
+            column = 0
+        elif token.type == "td_open":
+            token.attrs = {"data-label": columns[column]}
+            column += 1
+
+
+def _relink(tokens: Sequence[Token]) -> None:
+    """Lead links and pictures to their addresses in Help. A link to another file of the source names that file."""
+    tag = "a"
+    for token in tokens:
+        if token.type == "image":
+            token.attrSet("src", _address(str(token.attrs["src"])))
+        elif token.type == "link_open":
+            target = str(token.attrs["href"])
+            address = _address(target)
+            token.tag = tag = "a" if address else "span"
+            token.attrs = {"href": address} if address else {"title": f"In the source: {target.lstrip('./')}"}
+        elif token.type == "link_close":
+            token.tag = tag
+
+
+def _address(target: str) -> str:
+    """Return where a link of the Markdown leads in Help; empty if the site does not have that file."""
+    parts = urlsplit(target)
+    name = parts.path.removesuffix(".md")
+    if parts.scheme or not parts.path:
+        return target
+    if name in sources():
+        return reverse("help-page", args=[name], fragment=parts.fragment or None)
+    return reverse("help-file", args=[parts.path]) if parts.path in attachments() else ""

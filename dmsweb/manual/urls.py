@@ -1,0 +1,13 @@
+"""Routes of Help."""
+
+from __future__ import annotations
+
+from django.urls import path
+
+from dmsweb.manual import views
+
+urlpatterns = [
+    path("", views.contents, name="help"),
+    path("<slug:name>/", views.page, name="help-page"),
+    path("file/<path:name>", views.attachment, name="help-file"),
+]

@@ -1,0 +1,23 @@
+"""`manual` writes the generated files of `docs/`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.management.base import BaseCommand
+
+from dmsweb.manual.contents import DOCS
+from dmsweb.manual.references import references
+
+
+class Command(BaseCommand):
+    """Run it after a change of a command, a listed setting or the format of ensembles."""
+
+    help = "Write the references of commands and settings, and the schema of ensembles, into docs/."
+    requires_system_checks = ()
+
+    def handle(self, *args: Any, **options: Any) -> None:
+        """Write each file, and name it."""
+        for name, text in references().items():
+            (DOCS / name).write_text(text, encoding="utf-8")
+            self.stdout.write(f"wrote docs/{name}")

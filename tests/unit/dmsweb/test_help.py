@@ -1,0 +1,91 @@
+"""Help shows the manual in the dashboard, and finds its sections."""
+
+from __future__ import annotations
+
+import random
+import re
+import tomllib
+from urllib.parse import urlsplit
+
+import pytest
+from django.urls import resolve
+
+from dmsweb.manual.contents import attachments, chapters, sources
+from dmsweb.manual.pages import page_of, parse
+from dmsweb.manual.search import search
+from tests.support.require import ROOT
+from tests.unit.dmsweb.conftest import People
+
+
+def test_the_contents_list_every_page_once() -> None:
+    listed = [entry.name for chapter in chapters() for entry in chapter.entries]
+    assert sorted(listed) == sorted(sources())
+
+
+def test_every_link_and_picture_in_help_leads_somewhere() -> None:
+    for name in sources():
+        for address in re.findall(r'<(?:a href|img src)="([^"]*)"', page_of(name).html):
+            parts = urlsplit(address)
+            if parts.scheme:
+                continue
+            target = name if address.startswith("#") else resolve(parts.path).kwargs["name"]
+            if target not in attachments():
+                assert parts.fragment in {"", *(one.anchor for one in page_of(target).sections)}, address
+
+
+def test_a_person_gets_from_the_contents_to_a_page_and_its_picture(people: People) -> None:
+    bob = people.client("bob")
+    assert 'href="/help/capabilities/"' in bob.get("/help/").text
+    page = bob.get("/help/capabilities/")
+    assert '<h2 id="tokens-and-chains">' in page.text
+    assert 'src="/help/file/pictures/chain.svg"' in page.text
+    assert "unsafe" not in page["Content-Security-Policy"]
+    assert bob.get("/help/file/pictures/chain.svg")["Content-Type"] == "image/svg+xml"
+    assert bob.get("/help/file/ensemble.schema.json").json()["title"] == "Ensemble"
+
+
+@pytest.mark.parametrize("path", ["nothing/", "file/nothing.png", "file/../pyproject.toml", "file/queue.md"])
+def test_help_has_no_other_files(people: People, path: str) -> None:
+    assert people.client("bob").get(f"/help/{path}").status_code == 404
+
+
+def test_the_search_leads_to_the_section_and_marks_the_word(people: People) -> None:
+    bob = people.client("bob")
+    hits = bob.get("/help/", {"words": "Fair TURNS"}).text.partition('id="hits"')[2]
+    assert re.findall(r'href="([^"]+)"', hits)[0] == "/help/queue/#fair-turns"
+    assert "<mark>turns</mark>" in hits
+    nothing = bob.get("/help/", {"words": "<b>xyzzy"}).text
+    assert "Nothing has all of “&lt;b&gt;xyzzy”" in nothing
+
+
+def test_a_word_in_a_heading_counts_more_than_many_in_a_text() -> None:
+    page = parse("one", "# One\n\n" + "drain " * 50 + "\n\n## Drain\n\nIt stops.\n\n## Other\n\nNothing.")
+    assert [hit.section.anchor for hit in search([page], "drain")] == ["drain", "one"]
+    assert search([page], "drain nothing") == []
+
+
+def test_any_piece_of_a_section_finds_that_section() -> None:
+    chance, page = random.Random(36), page_of("ensembles")
+    for _ in range(100):
+        section = chance.choice([one for one in page.sections if len(one.text) > 40])
+        start = chance.randrange(len(section.text) - 20)
+        piece = section.text[start : start + chance.randint(3, 20)]
+        (hit,) = (hit for hit in search([page], piece) if hit.section is section)
+        assert "".join(hit.excerpt).strip("… ") in section.text, piece
+
+
+def test_markup_in_a_page_stays_text_and_a_file_of_the_source_is_named() -> None:
+    page = parse("one", "# A\n\n<script>x</script> [it](../deploy/Caddyfile)\n\n| a |\n|--:|\n| b |\n\n## A\n")
+    assert "<script>" not in page.html
+    assert '<span title="In the source: deploy/Caddyfile">it</span>' in page.html
+    assert '<td data-label="a">b</td>' in page.html
+    assert "style=" not in page.html
+    assert [one.anchor for one in page.sections] == ["a", "a-1"]
+
+
+def test_the_package_and_the_image_carry_the_manual() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    included = project["tool"]["hatch"]["build"]["targets"]["wheel"]["force-include"]
+    for name in ("docs", "README.md"):
+        assert included[name] == f"dmsweb/_rooms/{name}"
+        assert f"!{name}" in (ROOT / ".dockerignore").read_text().split()
