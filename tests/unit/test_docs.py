@@ -53,7 +53,12 @@ def test_links_lead_somewhere(page: Path) -> None:
             assert anchor in anchors(target), f"{link}: no such heading"
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+# test_hints checks the commands that the texts of the generated reference name.
+@pytest.mark.parametrize(
+    "page",
+    [page for page in PAGES if page.name != "commands.md"],
+    ids=lambda page: str(page.relative_to(ROOT)),
+)
 def test_commands_exist(page: Path) -> None:
     context = click.Context(cli)
     for line in COMMAND.findall(page.read_text(encoding="utf-8")):
@@ -89,7 +94,9 @@ def test_the_reference_has_every_command() -> None:
 
 
 def test_the_code_reads_each_listed_variable() -> None:
-    files = (path for room in ROOMS for path in (ROOT / room).rglob("*.py") if "manual" not in path.parts[-3:])
+    files = (
+        path for room in ROOMS for path in (ROOT / room).rglob("*.py") if path.parent.name != "references"
+    )
     read = {name for path in files for name in re.findall(r'"([A-Z][A-Z0-9_]+)"', path.read_text("utf-8"))}
     read |= {f"DMS_{field.name.upper()}" for field in fields(Numbers)}
     assert {one.name for group in GROUPS.values() for one in group} - read == set()

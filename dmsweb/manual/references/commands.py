@@ -50,7 +50,9 @@ def _command(parent: click.Context, name: str, common: frozenset[tuple[str, str]
 
 
 def _options(context: click.Context) -> list[tuple[str, str]]:
-    records = (one.get_help_record(context) for one in context.command.params if isinstance(one, click.Option))
+    records = (
+        one.get_help_record(context) for one in context.command.params if isinstance(one, click.Option)
+    )
     return [record for record in records if record]
 
 

@@ -68,7 +68,11 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_OIDC_SCOPE", "Some providers send groups only for one more word.", "`openid profile email`"),
         V("DMS_OIDC_GROUPS", "[roles and teams by group](people.md#groups-of-the-provider)"),
         V("DMS_OIDC_GROUPS_CLAIM", "the claim with the groups", "`groups`"),
-        V("DMS_OIDC_OMITS_EMPTY_GROUPS", "`1`: the provider omits the claim of a person without groups", "off"),
+        V(
+            "DMS_OIDC_OMITS_EMPTY_GROUPS",
+            "`1`: the provider omits the claim of a person without groups",
+            "off",
+        ),
         V("DMS_OIDC_LOGIN_MAX_S", "how long a login through the provider lasts"),
         V("DMS_API_TOKEN_LIFETIME_S", "the usual life of an API token"),
         V("DMS_API_TOKEN_LIFETIME_MAX_S", "the longest one"),

@@ -75,7 +75,9 @@ def test_any_piece_of_a_section_finds_that_section() -> None:
 
 
 def test_markup_in_a_page_stays_text_and_a_file_of_the_source_is_named() -> None:
-    page = parse("one", "# A\n\n<script>x</script> [it](../deploy/Caddyfile)\n\n| a |\n|--:|\n| b |\n\n## A\n")
+    page = parse(
+        "one", "# A\n\n<script>x</script> [it](../deploy/Caddyfile)\n\n| a |\n|--:|\n| b |\n\n## A\n"
+    )
     assert "<script>" not in page.html
     assert '<span title="In the source: deploy/Caddyfile">it</span>' in page.html
     assert '<td data-label="a">b</td>' in page.html
