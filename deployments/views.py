@@ -24,7 +24,7 @@ from deployments.pages.allowances import BUTTON, give_posted, lacking_in, lackin
 from deployments.pages.detail import deployment_page
 from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
-from deployments.pages.listing import ORCHESTRATED, SHOWN_STATES, listing
+from deployments.pages.listing import COLUMNS, listing, origins
 from deployments.price.services import price_here
 from deployments.rules import states
 from deployments.rules.sharing import Level
@@ -54,7 +54,6 @@ ALLOCATION_ACTS = {"restart": "restarted", "stop": "stopped"}
 DELETE = "/dms/node/deployment/delete"
 LEAVE = "/dms/node/deployment/share/leave"
 SHARE = "/dms/node/deployment/share"
-COLUMNS = (("name", "Deployment"), ("status", "State"), ("owner", "Owner"))
 
 
 @require_safe
@@ -65,8 +64,7 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
     identity = identity_of(request)
     context = {
         "listing": listing(identity, request.GET.dict()),
-        "states": SHOWN_STATES,
-        "orchestrated": ORCHESTRATED,
+        "origins": origins(identity),
         "columns": COLUMNS,
         "may_deploy": invocation.may(identity, NEW),
     }

@@ -10,6 +10,7 @@ from node.peers.views import landing
 
 # django-allauth uses this view, too, when somebody tries too often.
 handler429 = "dmsweb.accounts.login.views.too_many"
+handler500 = "dmsweb.pages.faults.internal_error"
 urlpatterns: list[URLPattern | URLResolver] = [
     path("livez", livez, name="livez"),
     path("readyz", readyz, name="readyz"),

@@ -12,6 +12,7 @@ from django.db.models import Count, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
+from capabilities.services import sees_all
 from deployments.models import Allocation, Deployment, Part
 from deployments.open.selectors import Publication, publications
 from deployments.queue.services.queue import places as queue_places
@@ -28,7 +29,16 @@ COLUMNS_READ = (
 )
 ASKED = ("q", "status", "owner", "site")
 # The filter by orchestrator: deployments that other sites orchestrate are jobs here.
-ORCHESTRATED = {"here": "Orchestrated here", "jobs": "Jobs of other sites"}
+ORIGINS = {"here": "From this site", "jobs": "Jobs of other sites"}
+# The columns of the table, each with the order that it sorts by, if any.
+COLUMNS = (
+    ("name", "Name"),
+    ("status", "State"),
+    ("", "Machine"),
+    ("owner", "Owner"),
+    ("", "Size"),
+    ("created", "Created"),
+)
 SORTS = {"created": "created_at", "name": "name", "status": "status", "owner": "owner__name"}
 DEFAULT_SORT = "-created"
 # People see this state for a deployment that is Preparing and waits for free resources.
@@ -39,6 +49,8 @@ SHOWN_APART: dict[str, tuple[str, ...]] = {
     Deployment.Status.PREPARING: (QUEUED,),
     Deployment.Status.COMPLETED: ENDS,
 }
+# People see one state for these two, so the list counts and filters both as the first.
+FINDING = (Deployment.Status.PREPARING, Deployment.Status.COMMITTING)
 SHOWN_STATES = (QUEUED, *Deployment.Status, *ENDS)
 
 
@@ -51,6 +63,8 @@ class Row:
     running: int
     completed: int
     places: tuple[str, ...] = ()
+    # Those of the places that belong to other sites.
+    elsewhere: frozenset[str] = frozenset()
     job_of: str = ""
     queue: tuple[int, int] | None = None
     lost: int = 0
@@ -67,18 +81,36 @@ class Row:
         return ""
 
     @property
+    def first_places(self) -> tuple[str, ...]:
+        """The places that a row has room for."""
+        return self.places[:PLACES_SHOWN]
+
+    @property
+    def more_places(self) -> str:
+        """The words for the places that a row has no room for."""
+        return f" and {len(self.places) - PLACES_SHOWN} more" if len(self.places) > PLACES_SHOWN else ""
+
+    @property
+    def partly_running(self) -> bool:
+        """Whether the deployment runs while some of its allocations neither run nor have finished."""
+        return self.deployment.launched and self.running + self.completed < self.allocations
+
+    @property
+    def progress(self) -> str:
+        """How many of its allocations run, or have finished once it has ended."""
+        if self.deployment.status == Deployment.Status.COMPLETED:
+            return f"{self.completed} of {self.allocations} finished"
+        lost = f", {self.lost} lost" if self.lost else ""
+        return f"{self.running} of {self.allocations} running{lost}"
+
+    @property
     def where(self) -> str:
         """Where the deployment runs, and how many of its allocations do."""
         if self.queue:
             return f"place {self.queue[0]} of {self.queue[1]} in the queue"
         if not self.allocations:
             return "not placed"
-        more = f" and {len(self.places) - PLACES_SHOWN} more" if len(self.places) > PLACES_SHOWN else ""
-        place = ", ".join(self.places[:PLACES_SHOWN]) + more
-        if self.deployment.status == Deployment.Status.COMPLETED:
-            return f"{place} · {self.completed} of {self.allocations} completed"
-        lost = f", {self.lost} lost" if self.lost else ""
-        return f"{place} · {self.running} of {self.allocations} running{lost}"
+        return f"{', '.join(self.first_places)}{self.more_places} · {self.progress}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +131,16 @@ class Listing:
         """Whether a filter may hide rows."""
         return bool(self.search or self.status or self.owner or self.site)
 
+    @property
+    def total(self) -> int:
+        """The number of deployments in any state that the other filters let through."""
+        return sum(self.totals.values())
+
+
+def origins(identity: Identity) -> Mapping[str, str]:
+    """Return the choices of the filter by site. Only people who see all deployments see jobs of other sites."""
+    return ORIGINS if sees_all(identity) else {}
+
 
 def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     """Return the rows for `deployments`, with one query for all their allocations."""
@@ -106,6 +148,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     counts: dict[str, dict[str, int]] = {}
     queue = queue_places(deployments)
     places: dict[str, set[str]] = {}
+    elsewhere: dict[str, set[str]] = {}
     names = SiteNames()
     public = publications(keys)
     grouped = (
@@ -122,9 +165,10 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             line["status"] = "lost"
         of = counts.setdefault(line["deployment_id"], {})
         of[line["status"]] = of.get(line["status"], 0) + line["count"]
-        places.setdefault(line["deployment_id"], set()).add(
-            _place(line["node__name"], names.name(line["node__site"]))
-        )
+        place = _place(line["node__name"], names.name(line["node__site"]))
+        places.setdefault(line["deployment_id"], set()).add(place)
+        if line["node__site"]:
+            elsewhere.setdefault(line["deployment_id"], set()).add(place)
     return [
         Row(
             deployment,
@@ -132,6 +176,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             running=counts.get(deployment.pk, {}).get("running", 0),
             completed=counts.get(deployment.pk, {}).get("completed", 0),
             places=tuple(sorted(places.get(deployment.pk, ()))),
+            elsewhere=frozenset(elsewhere.get(deployment.pk, ())),
             job_of=names.name(deployment.site),
             queue=queue.get(deployment.pk),
             lost=counts.get(deployment.pk, {}).get("lost", 0),
@@ -160,8 +205,8 @@ def _ended() -> Q:
     return Q(status=Deployment.Status.COMPLETED, outcome__in=ENDS)
 
 
-def _totals(rows: QuerySet[Deployment]) -> dict[str, int]:
-    """Return the number of deployments in each state that people see."""
+def totals_of(rows: QuerySet[Deployment]) -> dict[str, int]:
+    """Return the number of deployments in each state that people see, in the order of a deployment's life."""
     # An index has the rows in the order of their status. Grouping by anything else would sort all of them.
     ends = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
     lines: Iterable[Any] = (
@@ -170,8 +215,9 @@ def _totals(rows: QuerySet[Deployment]) -> dict[str, int]:
     totals: Counter[str] = Counter()
     for line in lines:
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
-        totals.update({line["status"]: line["count"] - sum(apart.values()), **apart})
-    return dict(+totals)
+        status = FINDING[0] if line["status"] in FINDING else line["status"]
+        totals.update({status: line["count"] - sum(apart.values()), **apart})
+    return {str(name): totals[name] for name in SHOWN_STATES if totals[name]}
 
 
 def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
@@ -184,15 +230,18 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
         rows = rows.filter(Q(name__icontains=search) | Q(id__startswith=search.lower()))
     if owner:
         rows = rows.filter(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
-    if site in ORCHESTRATED:
+    if site in ORIGINS:
         rows = rows.filter(site="") if site == "here" else rows.exclude(site="")
-    totals = _totals(rows)
+    totals = totals_of(rows)
     if status == QUEUED:
         rows = rows.filter(_waiting())
     elif status in ENDS:
         rows = rows.filter(status=Deployment.Status.COMPLETED, outcome=status)
+    elif status in FINDING:
+        status = str(FINDING[0])
+        rows = rows.filter(status__in=FINDING).exclude(_waiting())
     elif status in SHOWN_STATES:
-        rows = rows.filter(status=status).exclude(_waiting()).exclude(_ended())
+        rows = rows.filter(status=status).exclude(_ended())
     ordered = light(rows).order_by(f"{'-' if sort.startswith('-') else ''}{field}", "-id")
     pages = KeyPaginator(ordered, PAGE_ROWS)
     # The totals contain the number of rows already, so the paginator need not count them.

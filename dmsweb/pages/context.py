@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from django.http import HttpRequest
+from django.utils.functional import SimpleLazyObject
 
 from capabilities.caller import identity_of
 from dmsweb.pages.navigation import navigation
@@ -20,11 +21,16 @@ def site(request: HttpRequest) -> dict[str, Any]:
     """Return the values of the layout. The partial answer to a live page has no frame."""
     identity = _identity(request)
     if request.headers.get("X-Live"):
-        return {"layout": "bare.html", "identity": identity}
+        # A part that follows the node must name it again, or it would stop following after its first change.
+        return {
+            "layout": "bare.html",
+            "identity": identity,
+            "bar_node": SimpleLazyObject(lambda: host_of(request)),
+        }
     if identity is None:
         # A request that reached no page, such as one with a wrong host, costs no query and learns no name.
         return {"layout": "base.html", "site_name": own_site_name() if request.resolver_match else ""}
-    shown = bar()
+    shown = bar(request)
     staff = bool(getattr(request.user, "is_staff", False))
     return shown | {
         "layout": "base.html",
@@ -34,11 +40,20 @@ def site(request: HttpRequest) -> dict[str, Any]:
     }
 
 
-def bar() -> dict[str, Any]:
+def bar(request: HttpRequest) -> dict[str, Any]:
     """Return the node and its state for the sidebar."""
-    node = Node.objects.select_related("onboarding").order_by("created_at", "pk").first()
+    node = host_of(request)
     state = node_state(node)
     return {"bar_node": node, "bar_state": state, "no_worker": state in WITHOUT_WORKER}
+
+
+def host_of(request: HttpRequest) -> Node | None:
+    """Return the site's host node. A page and its frame share one query for it."""
+    if not hasattr(request, "host_node"):
+        nodes = Node.objects.select_related("onboarding", "identity").order_by("created_at", "pk")
+        request.host_node = nodes.first()  # type: ignore[attr-defined]
+    node: Node | None = request.host_node  # type: ignore[attr-defined]
+    return node
 
 
 def _identity(request: HttpRequest) -> Any:

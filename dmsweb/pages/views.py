@@ -16,15 +16,14 @@ from capabilities.people.joining import requests_for
 from deployments.allocation.requests import allocation_or_404
 from deployments.exec.services import EXEC
 from deployments.models import Deployment
-from deployments.pages.listing import deployment_rows, light
+from deployments.pages.listing import deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.rules import states
 from deployments.selectors import lacks_on, latest_events, visible_to
 from deployments.views import INFO, LIST, NEW
-from dmsweb.pages.context import bar
+from dmsweb.pages.context import bar, host_of
 from node.actors import invocation
 from node.machine.selectors import node_meters
-from node.models import Node
 from node.peers.selectors.summary import summary
 from node.selectors import node_events_visible_to
 from node.workers.selectors import node_state
@@ -37,9 +36,9 @@ JOIN = "/dms/node/peers/join"
 @require_safe
 @login_required
 def overview(request: HttpRequest) -> HttpResponse:
-    """Show the node, its offer, its deployments and the latest events."""
+    """Show Home: the person's deployments, the site's machine and the latest events."""
     identity = identity_of(request)
-    node = Node.objects.select_related("onboarding", "identity").order_by("created_at").first()
+    node = host_of(request)
     mine = visible_to(identity) if invocation.may(identity, LIST) else Deployment.objects.none()
     unfinished = list(light(mine.filter(status__in=states.UNFINISHED)).order_by("-created_at")[:SHOWN])
     recent: list[object] = []
@@ -52,17 +51,21 @@ def overview(request: HttpRequest) -> HttpResponse:
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
     recent.sort(key=lambda event: event.at, reverse=True)  # type: ignore[attr-defined]
+    meters = node_meters(node) if node else []
+    may_onboard = invocation.may(identity, ONBOARD)
     context = {
         "node": node,
         "node_state": node_state(node),
-        "meters": node_meters(node) if node else [],
+        "meters": meters,
+        "totals": totals_of(mine.filter(status__in=states.UNFINISHED)),
         "rows": rows,
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],
         "network": summary(identity),
         "may_join": invocation.may(identity, JOIN),
-        "may_onboard": invocation.may(identity, ONBOARD),
+        "may_onboard": may_onboard,
+        "may_offer": may_onboard and not meters,
         "may_deploy": invocation.may(identity, NEW),
     }
     return render(request, "pages/overview.html", context)
@@ -72,7 +75,7 @@ def overview(request: HttpRequest) -> HttpResponse:
 @login_required
 def bar_state(request: HttpRequest) -> HttpResponse:
     """Return the node's state in the bar and the notice of a missing worker, which live pages fetch."""
-    return render(request, "parts/bar_live.html", bar())
+    return render(request, "parts/bar_live.html", bar(request))
 
 
 @require_safe

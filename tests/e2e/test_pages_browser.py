@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from datetime import UTC, datetime
 
@@ -207,7 +208,7 @@ def test_a_chart_whose_program_is_lost_on_its_way_is_asked_for_again(window: Vis
 
 
 def test_what_one_fills_in_is_left_alone_by_what_changes_meanwhile(window: Visitor) -> None:
-    page = window.open("/deployments/")
+    page = window.open("/deployments/?q=anything")  # a list that is empty and unfiltered has no filters
     expect(page.locator("html[data-live=on]")).to_be_attached()
     page.evaluate("""() => {
         const form = document.querySelector("form.filters"), box = document.createElement("div");
@@ -246,6 +247,42 @@ def test_keyboard(window: Visitor) -> None:
     page.wait_for_url("**/nodes/")
 
 
+def test_the_search_leads_to_a_page_by_keys_alone(window: Visitor) -> None:
+    page = window.open("/")
+    page.keyboard.press("/")
+    page.keyboard.type("topol")
+    expect(page.locator("#find-hits a")).to_have_text(["Topology"])
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("Enter")
+    page.wait_for_url("**/peers/topology/")
+
+
+def test_a_phone_without_script_opens_the_menu_and_searches(
+    site: Site, browser: Browser, cookies: str
+) -> None:
+    with browser.new_context(
+        viewport={"width": 390, "height": 800}, java_script_enabled=False, storage_state=json.loads(cookies)
+    ) as context:
+        page = context.new_page()
+        page.goto(site.url)
+        sidebar = page.get_by_role("navigation", name="Main")
+        expect(sidebar).to_be_hidden()
+        page.get_by_role("button", name="Menu").click()
+        sidebar.get_by_role("link", name="Volumes").click()
+        page.wait_for_url("**/volumes/")
+        page.get_by_role("link", name="Search", exact=True).click()
+        page.get_by_label("Part of a name").fill("topol")
+        page.keyboard.press("Enter")
+        expect(page.locator("#hits a")).to_have_text(["Topology"])
+
+
+def test_the_site_serves_its_font(window: Visitor) -> None:
+    loaded = window.open("/").evaluate(
+        """async () => (await document.fonts.load('13px "Inter Variable"')).length"""
+    )
+    assert loaded == 1
+
+
 def test_the_theme_is_kept(window: Visitor) -> None:
     page = window.open("/")
     page.locator(".avatar-button").click()
@@ -278,6 +315,7 @@ def test_every_page_is_accessible_and_fits(
         "/",
         "/deployments/",
         "/deployments/?q=nothing",
+        "/search/?q=e",
         "/deployments/new/?example=hello",
         "/nodes/",
         node,

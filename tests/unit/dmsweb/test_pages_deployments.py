@@ -34,8 +34,8 @@ REASONS = [
 
 def test_an_empty_list_teaches(people):
     page = people.client("bob").get("/deployments/").content
-    assert b"./dms deploy -f examples/hello.yaml" in page
-    assert b"New deployment" in page
+    assert b"A deployment is something that runs for you" in page
+    assert b"Create your first deployment" in page
     assert b"Nothing matches" in people.client("bob").get("/deployments/?q=zzz").content
 
 

@@ -6,6 +6,7 @@ import re
 
 import pytest
 from django.test import Client
+from django.urls import get_resolver
 
 from deployments.models import Deployment
 from dmsweb.accounts.roles import role_assign, role_set
@@ -93,3 +94,21 @@ def test_search_takes_odd_words_as_they_are(people, words):
     page = people.client("bob").get("/search/", {"q": words}).text
     assert "Nothing that you may see" in page
     assert "<script>" not in page
+
+
+def test_an_internal_error_has_a_styled_page_without_the_database(rf):
+    answer = get_resolver().resolve_error_handler(500)(rf.get("/"))
+    assert answer.status_code == 500
+    assert b"Internal error" in answer.content
+    assert b'rel="stylesheet"' in answer.content
+
+
+def test_an_internal_error_has_a_plain_page_without_the_static_files(rf, settings, tmp_path):
+    settings.STATIC_ROOT = tmp_path
+    settings.STORAGES = {
+        "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}
+    }
+    answer = get_resolver().resolve_error_handler(500)(rf.get("/"))
+    assert answer.status_code == 500
+    assert b"Internal error" in answer.content
+    assert b'rel="stylesheet"' not in answer.content

@@ -1,0 +1,68 @@
+"""Home and the list of deployments, as a person without special rights reads them."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+from django.utils.html import strip_tags
+
+from dmsweb.accounts.roles import role_assign
+from tests.support.rows import instance_row
+
+LISTS = ["/", "/deployments/"]
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_a_list_needs_no_word_of_the_engine(people, path):
+    for status in ("Committing", "Running", "Completed"):
+        instance_row(people.deploy(status=status), people.node, type="task", status="running")
+    failed = people.deploy(status="Failed", reason="allocation here.hello ended with code 1")
+    words = strip_tags(people.client("bob").get(path).text)
+    assert "ended with code 1" in words
+    assert re.findall(r"(?i)ensemble|allocation|orchestrat|committing|here\.\w|did:key", words) == []
+    assert failed.pk[:8] not in words
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_a_list_has_at_most_one_primary_action(people, path):
+    people.deploy()
+    assert people.client("bob").get(path).text.count("btn-primary") <= 1
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_an_empty_list_offers_no_deployment_to_a_viewer(people, path):
+    role_assign(people.bob, "viewer")
+    page = people.client("bob").get(path).text
+    assert "share with you appear here" in page
+    assert "/deployments/new/" not in page
+
+
+@pytest.mark.parametrize("asked", ["Preparing", "Committing"])
+def test_two_states_with_one_word_are_counted_and_filtered_as_one(people, asked):
+    for status in ("Preparing", "Committing", "Running"):
+        people.deploy(status=status)
+    listing = people.client("bob").get("/deployments/", {"status": asked}).context["listing"]
+    assert listing.totals == {"Preparing": 2, "Running": 1}
+    assert (len(listing.rows), listing.page.paginator.count) == (2, 2)
+
+
+def test_home_counts_what_has_not_ended(people):
+    for status in ("Running", "Running", "Provisioning", "Completed"):
+        people.deploy(status=status)
+    people.deploy("charlie", status="Running")
+    assert people.client("bob").get("/").context["totals"] == {"Provisioning": 1, "Running": 2}
+
+
+def test_a_row_counts_its_services_only_while_some_do_not_run(people):
+    deployment = people.deploy(status="Running")
+    instance_row(deployment, people.node, "here.web", status="running")
+    client = people.client("bob")
+    assert "1 of 1 running" not in client.get("/deployments/").text
+    instance_row(deployment, people.node, "here.db", status="failed")
+    assert "1 of 2 running" in client.get("/deployments/").text
+
+
+def test_the_live_list_still_follows_the_node_after_a_change(people):
+    part = people.client("alice").get("/deployments/", headers={"X-Live": "1"}).text
+    assert f"node.{people.node.pk}" in part
