@@ -42,6 +42,7 @@ from deployments.models import (
     WebAddress,
 )
 from deployments.pages.detail import deployment_page
+from deployments.pages.form.views import deployment_new
 from deployments.pages.quota import SET as SET_QUOTA
 from deployments.pages.quota import quota_page
 from deployments.queue.views import SET_WEIGHT
@@ -54,7 +55,6 @@ from deployments.views import (
     NEW,
     SHUTDOWN,
     deployment_delete,
-    deployment_new,
     deployment_shutdown,
     deployment_start,
 )

@@ -9,13 +9,14 @@ from deployments.allocation import views as allocation_views
 from deployments.browse import views as browse_views
 from deployments.pages.change import views as change_views
 from deployments.pages.change.moving import deployment_move
-from deployments.template.views import template_add, template_fill
+from deployments.pages.form import views as form_views
+from deployments.template.views import template_add
 
 urlpatterns = [
     path("", views.deployment_list, name="deployments"),
-    path("new/", views.deployment_new, name="deployment-new"),
-    path("check/", views.deployment_check, name="deployment-check"),
-    path("fill/", template_fill, name="deployment-fill"),
+    path("new/", form_views.deployment_new, name="deployment-new"),
+    path("check/", form_views.deployment_check, name="deployment-check"),
+    path("new/summary/", form_views.deployment_summary, name="deployment-summary"),
     path("templates/", template_add, name="template-add"),
     path("<str:pk>/", views.deployment_detail, name="deployment"),
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),

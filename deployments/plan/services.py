@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -69,6 +69,13 @@ from node.peers.services.sending import ask, of_peer
 
 # The ensemble id in bid requests for plans. No ensemble has it, so nothing can be committed with the answers.
 NOBODY = "plan0000"
+# Returns the answer of a site to a bid request, or raises Refusal.
+Send = Callable[[Peer, Mapping[str, Any]], Any]
+
+
+def bids_from(peer: Peer, request: Mapping[str, Any]) -> Any:
+    """Send a bid request to a site, and return its answer."""
+    return ask(of_peer(peer), REQUEST, dict(request), timeout_s=NUMBERS.bid_window_s, rounds=2).payload
 
 
 def previews(
@@ -79,6 +86,7 @@ def previews(
     ahead: Ahead,
     own_site: bool = False,
     own_only: str = "",
+    send: Send = bids_from,
 ) -> tuple[list[Priced], list[Line]]:
     """Return the bids of all nodes and sites for a plan, and the reasons of those that refuse.
 
@@ -111,7 +119,7 @@ def previews(
     members = [predecessors_at(owner, before, peer) | outdated_at(requested.outdated, peer) for peer in peers]
     if peers:
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
-            for peer, answers, why in pool.map(functools.partial(_asked, requested), peers, members):
+            for peer, answers, why in pool.map(functools.partial(_asked, send, requested), peers, members):
                 reasons += _taken(peer, answers, priced)
                 if why:
                     silent[peer.did] = why
@@ -119,7 +127,7 @@ def previews(
 
 
 def _asked(
-    requested: Requested, peer: Peer, predecessors: Mapping[str, Any]
+    send: Send, requested: Requested, peer: Peer, predecessors: Mapping[str, Any]
 ) -> tuple[Peer, list[Answer], str]:
     # A site finds the instances of a deployment by its id.
     key = requested.claimant.holder.deployment_id or NOBODY
@@ -127,9 +135,7 @@ def _asked(
     keys = peer_keys(peer)
     items = [item for item in document["Request"] if item["V1"].get("Peer", "") in {"", *keys}]
     try:
-        answer = ask(
-            of_peer(peer), REQUEST, document | {"Request": items}, timeout_s=NUMBERS.bid_window_s, rounds=2
-        ).payload
+        answer = send(peer, document | {"Request": items})
         listed = answer.get("Bids") if isinstance(answer, dict) else None
         return peer, [answer_read(item, ensemble_id=key, nonce=0, keys=keys) for item in listed or ()], ""
     except Refusal as refusal:
@@ -212,6 +218,7 @@ class Trial:
     lines: list[Line]
     forbidden: str  # why its submission would be refused
     standbys: Mapping[str, Sequence[Priced]]
+    bids: Sequence[Priced] = ()  # also those of sites that the owner has not accepted
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,6 +254,7 @@ def plan(
     queue_wanted: bool = False,
     machines: Machines = Machines.ANY,
     team: Team | None = None,
+    send: Send = bids_from,
 ) -> Plan:
     """Return the plan for an ensemble; raise Refusal only if the ensemble is invalid. `own_site`: see `previews`.
 
@@ -271,7 +279,7 @@ def plan(
     alone = own_site or not Peer.objects.exists()
     reach = Reach() if alone else reach_for(owner, machines, team.pk if team else None, config)
     bids, lines = previews(
-        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=reach.own_only
+        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=reach.own_only, send=send
     )
     priced, barred = within(reach, bids)
     problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
@@ -305,12 +313,21 @@ def plan(
         )
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
-    standbys = _standbys(config, providers if placement.complete else {}, usage, owner, reach, own_site=alone)
+    standbys = _standbys(
+        config, providers if placement.complete else {}, usage, owner, reach, own_site=alone, send=send
+    )
     prices = [placed.price(name, key) for name, key in placement.providers.items()]
     prices += [price_offered(one) for listed in standbys.values() for one in listed]
     return Plan(
         trial=Trial(
-            deployment, config, providers, missing, lines, "; ".join(one.message for one in refused), standbys
+            deployment,
+            config,
+            providers,
+            missing,
+            lines,
+            "; ".join(one.message for one in refused),
+            standbys,
+            bids,
         ),
         placeable=placement.complete and not refused,
         would_queue=would_queue,
@@ -358,6 +375,7 @@ def _standbys(
     reach: Reach,
     *,
     own_site: bool,
+    send: Send,
 ) -> dict[str, list[Priced]]:
     """Return the bids that the standbys of each placed ensemble node would take."""
     found = {}
@@ -366,7 +384,8 @@ def _standbys(
             requested = Requested.of(config, [name]).for_standby([primary.peer_id])
             alone = own_site or bool(reach.own_only)
             priced, _ = within(
-                reach, previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=alone)[0]
+                reach,
+                previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=alone, send=send)[0],
             )
             bids = {one.node.peer_id: one for one in priced}
             nodes = cheapest_first(config, priced).get(name, [])

@@ -22,7 +22,6 @@ from deployments.version.selectors import ensemble_in
 from node.capability.rules.money import ABOVE_LIMIT, Money, Rates, Total, Unclear, money_or_none
 from node.machine.services.hardware import usage_of
 from node.models import Node
-from node.selectors import host_node
 
 NOT_PLACED = "no machine has room now, so nobody knows the price yet"
 AGREE = 'send "Agreed": true to deploy it all the same'
@@ -157,16 +156,6 @@ def demand_agreement_again(starter: Identity, deployment: Deployment, *, agreed:
         why = f"it cost {last.words} the last time; your limit is {limit.words} an hour"
     if why:
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
-
-
-def price_here(owner: Identity, ensemble: str) -> str:
-    """Return the sum for an hour on the machines of this site, in words; empty if none has a price or room."""
-    if not Node.objects.exclude(price={}).exists():
-        return ""
-    try:
-        return plan(owner=owner, node=host_node(), ensemble=ensemble, own_site=True).price.words
-    except Refusal:
-        return ""
 
 
 def total_of(deployment: Deployment) -> Total:

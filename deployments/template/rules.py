@@ -22,7 +22,9 @@ from deployments.ensemble.text.placeholders import escape, held, unescape
 from deployments.formats.entries import is_digest
 
 MARK: Final = re.compile(r"\{\{ ?(\w+) ?\}\}")
+# The categories of fields: those that a size fills in, and those that the page shows under "More options".
 RESOURCES: Final = "resources"
+MORE: Final = "more"
 # The value that every form has for an uploaded folder, and the lines that bring it.
 FOLDER: Final = "folder"
 BROUGHT: Final = re.compile(
@@ -44,8 +46,15 @@ class Kind(StrEnum):
     # A port inside, which people reach with the button "Open".
     PORT = "port"
     GPUS = "gpus"
-    # A machine of the site, or any.
+    # A machine of the site or of its pool, or any.
     NODE = "node"
+    # Files or folders, as words in a shell.
+    PATHS = "paths"
+    # `NAME:/path` for each volume, as words in a shell.
+    MOUNTS = "mounts"
+    # The name of a volume, and that of a secret. The page suggests those that the person has.
+    VOLUME = "volume"
+    SECRET = "secret"  # noqa: S105
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,11 +226,10 @@ def _written(one: Field, value: str) -> str:
         if not count.is_integer() or count > 64:
             raise _wrong(one, value, "a whole number up to 64")
         return json.dumps([{}] * int(count)) if count else ""
-    if one.kind is Kind.COMMAND:
-        try:
-            return _json(shell_words(value))
-        except ValueError as fault:
-            raise _wrong(one, value, f"words as in a shell ({fault})") from fault
+    if one.kind in (Kind.COMMAND, Kind.PATHS):
+        return _json(_words(one, value))
+    if one.kind is Kind.MOUNTS:
+        return f"[{', '.join(_mount(one, word) for word in _words(one, value))}]"
     if one.kind is Kind.VARIABLES:
         entries = [line.strip() for line in _lines(value) if line.strip()]
         for entry in entries:
@@ -231,6 +239,20 @@ def _written(one: Field, value: str) -> str:
     if one.kind is Kind.SELECT and value not in one.options:
         raise _wrong(one, value, f"one of: {', '.join(one.options)}")
     return _json(value)
+
+
+def _words(one: Field, value: str) -> list[str]:
+    try:
+        return shell_words(value)
+    except ValueError as fault:
+        raise _wrong(one, value, f"words as in a shell ({fault})") from fault
+
+
+def _mount(one: Field, word: str) -> str:
+    name, _, path = word.partition(":")
+    if not name or "/" in name or not path.startswith("/") or ":" in path:
+        raise _wrong(one, word, "the name of a volume and its folder in the container, such as data:/data")
+    return f'{{"type": "local", "src": {_json(name)}, "mount_destination": {_json(path)}}}'
 
 
 def _read(one: Field, written: str) -> str | None:
@@ -246,16 +268,18 @@ def _read(one: Field, written: str) -> str | None:
             found = json.loads(f'"{written}"')
         except ValueError:
             return None
-    if one.kind in (Kind.PORT, Kind.GPUS, Kind.COMMAND, Kind.VARIABLES):
+    if one.kind in (Kind.PORT, Kind.GPUS, Kind.COMMAND, Kind.VARIABLES, Kind.PATHS, Kind.MOUNTS):
         if not isinstance(found, list) or not found:
             return None
         if one.kind is Kind.GPUS:
             return str(len(found))
         if one.kind is Kind.PORT:
             return str(found[0])
+        if one.kind is Kind.MOUNTS and all(isinstance(item, dict) for item in found):
+            found = [f"{item.get('src')}:{item.get('mount_destination')}" for item in found]
         if not all(isinstance(word, str) for word in found):
             return None
-        return shlex.join(found) if one.kind is Kind.COMMAND else "\n".join(found)
+        return "\n".join(found) if one.kind is Kind.VARIABLES else shlex.join(found)
     return found if isinstance(found, str) else str(written)
 
 

@@ -14,6 +14,8 @@ allocations:
       cmd: {{ command }}
       environment: {{ variables }}
       expose: {{ port }}
+    volume: {{ volumes }}
+    results: {{ results }}
 nodes:
   here:
     allocations: [main]

@@ -16,6 +16,7 @@ allocations:
       cmd: {{ command }}
       environment: {{ variables }}
       shm_size: 1g
+    volume: {{ volumes }}
     results: [/results]
 nodes:
   here:

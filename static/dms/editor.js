@@ -1,7 +1,17 @@
-// The ensemble editor shows line numbers, checks the text while it is typed, and marks lines with problems.
+// The ensemble editor shows line numbers and colours, checks the text while it is typed, and shows each problem at its line.
+// The colours are a copy of the text behind the transparent text area, so typing, undo and screen readers stay the browser's.
 const CHECK_MS = 300;
+// Colouring more at each keystroke would make typing slow.
+const COLOURED_MAX = 60_000;
+const TOKEN = new RegExp([
+  /(?<comment>(?<=^|\s)#.*)/,
+  /(?<key>(?<=^[\s-]{0,80}|[{,]\s{0,8})(?:[\w.\/-]+|"[^"]*")(?=:(?:\s|$)))/,
+  /(?<string>(?<!\w)(?:"(?:[^"\\]|\\.)*"|'[^']*'))/,
+  /(?<number>(?<=^|[\s[{,])(?:-?\d[\d.]*[A-Za-z]{0,3}|true|false|null)(?=$|[\s\]},]))/,
+].map((part) => part.source).join("|"), "g");
 const area = document.getElementById("source");
 const gutter = document.getElementById("gutter");
+const colours = document.getElementById("colours");
 const form = document.getElementById("deploy-form");
 const list = document.getElementById("problems");
 const verdict = document.getElementById("verdict");
@@ -9,18 +19,45 @@ let marks = new Map();
 let timer = 0;
 let asked = 0;
 
+function coloured(text, index) {
+  const row = document.createElement("div");
+  let at = 0;
+  for (const found of text.matchAll(TOKEN)) {
+    const piece = document.createElement("span");
+    piece.className = `code-${Object.keys(found.groups).find((name) => found.groups[name])}`;
+    piece.textContent = found[0];
+    row.append(text.slice(at, found.index), piece);
+    at = found.index + found[0].length;
+  }
+  row.append(text.slice(at));
+  const mark = marks.get(index + 1);
+  if (mark) {
+    row.className = `line-${mark.kind}`;
+    row.dataset.said = mark.message;
+  }
+  return row;
+}
+
+function follow() {
+  gutter.scrollTop = area.scrollTop;
+  colours.style.translate = `${-area.scrollLeft}px ${-area.scrollTop}px`;
+}
+
 function number() {
+  const short = area.value.length <= COLOURED_MAX;
+  colours.replaceChildren(...(short ? area.value.split("\n").map(coloured) : []));
+  area.classList.toggle("coloured", short);
   const count = area.value.split("\n").length;
   const rows = [];
   for (let line = 1; line <= count; line += 1) {
     const row = document.createElement("div");
     row.textContent = String(line);
-    const kind = marks.get(line);
+    const kind = marks.get(line)?.kind;
     if (kind) row.className = `mark-${kind}`;
     rows.push(row);
   }
   gutter.replaceChildren(...rows);
-  gutter.scrollTop = area.scrollTop;
+  follow();
 }
 
 function show(word, colour) {
@@ -66,8 +103,8 @@ function problem(kind, item) {
 
 function paint(answer) {
   marks = new Map();
-  for (const item of answer.warnings) if (item.line) marks.set(item.line, "warning");
-  for (const item of answer.errors) if (item.line) marks.set(item.line, "error");
+  for (const item of answer.warnings) if (item.line) marks.set(item.line, { kind: "warning", message: item.message });
+  for (const item of answer.errors) if (item.line) marks.set(item.line, { kind: "error", message: item.message });
   number();
   const entries = [
     ...answer.errors.map((item) => problem("error", item)),
@@ -81,8 +118,6 @@ function paint(answer) {
   }
   list.replaceChildren(...entries);
   const count = answer.errors.length;
-  const price = document.getElementById("price");
-  if (price) price.textContent = answer.price ? `Price here: ${answer.price}` : "";
   if (count) show(`${count} problem${count > 1 ? "s" : ""}`, "red");
   else show("valid", "green");
 }
@@ -97,13 +132,11 @@ async function check() {
   asked += 1;
   const mine = asked;
   const body = new FormData(form);
+  body.delete("secret-value");
   try {
     const answer = await fetch(form.dataset.check, { method: "POST", body, credentials: "same-origin" });
-    if (mine === asked && answer.ok) {
-      const found = await answer.json();
-      paint(found);
-      document.dispatchEvent(new CustomEvent("checked", { detail: found }));
-    }
+    const found = answer.ok && await answer.json();
+    if (mine === asked && found) paint(found);
     if (mine === asked && !answer.ok) show("not checked", "orange");
   } catch {
     if (mine === asked) show("not checked: no connection", "orange");
@@ -116,6 +149,11 @@ function changed() {
   timer = setTimeout(check, CHECK_MS);
 }
 
+// The summary listens, too.
+function written() {
+  area.dispatchEvent(new Event("input", { bubbles: true }));
+}
+
 let leaving = false;
 area.addEventListener("keydown", (event) => {
   // Tab indents here. After Escape it leaves the editor, so that the keyboard is never trapped.
@@ -124,7 +162,7 @@ area.addEventListener("keydown", (event) => {
   } else if (event.key === "Tab" && !leaving && !event.shiftKey) {
     event.preventDefault();
     area.setRangeText("  ", area.selectionStart, area.selectionEnd, "end");
-    changed();
+    written();
   } else if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
     form.requestSubmit();
   } else if (event.key !== "Shift") {
@@ -132,14 +170,14 @@ area.addEventListener("keydown", (event) => {
   }
 });
 area.addEventListener("input", changed);
-area.addEventListener("scroll", () => { gutter.scrollTop = area.scrollTop; });
+area.addEventListener("scroll", follow);
 document.addEventListener("click", (event) => {
   const link = event.target.closest("[data-example]");
   if (!link) return;
   event.preventDefault();
   area.value = document.getElementById(link.dataset.example).content.textContent;
   area.scrollTop = 0;
-  changed();
+  written();
   area.focus();
   area.setSelectionRange(0, 0);
 });
@@ -154,9 +192,11 @@ document.addEventListener("click", (event) => {
   if (area.value && !area.value.endsWith("\n")) area.value += "\n";
   const start = area.value.split("\n").length;
   area.value += `${text}\n`;
-  changed();
+  written();
   goTo(start);
 });
-for (const entry of list.querySelectorAll("[data-line]")) marks.set(Number(entry.dataset.line), "error");
+for (const { dataset } of list.querySelectorAll("[data-line]")) {
+  marks.set(Number(dataset.line), { kind: "error", message: dataset.said });
+}
 number();
 if (area.value.trim() && !list.querySelector(".problem")) check();

@@ -8,7 +8,9 @@ const CALL = "/api/v1/dms/node/deployment/files/";
 const zone = document.getElementById("folder-zone");
 const input = document.getElementById("folder-input");
 const state = document.getElementById("folder-state");
+// The page has either the editor, or fields, of which this one holds the digest.
 const area = document.getElementById("source");
+const field = document.getElementById("field-folder");
 const encoder = new TextEncoder();
 
 async function call(what, body, type) {
@@ -48,7 +50,7 @@ class Sender {
 
 function say(text, wrong = false) {
   state.textContent = text;
-  state.className = wrong ? "text-bad" : "text-secondary";
+  state.className = wrong ? "field-error" : "form-hint";
 }
 
 // The order of the paths, step by step and byte by byte.
@@ -139,8 +141,21 @@ function place(digest, name) {
     lines.splice(at + 1, 0, `${pad}working_directory: /work`);
   }
   area.value = lines.join("\n");
-  area.dispatchEvent(new CustomEvent("input", { detail: "folder" }));
+  area.dispatchEvent(new Event("input", { bubbles: true }));
   return lines.findIndex((line) => line.includes(digest)) + 1;
+}
+
+// Gives the folder to the fields or to the text, and says so.
+function take(digest, name, done) {
+  if (field) {
+    field.value = digest;
+    field.dispatchEvent(new Event("input", { bubbles: true }));
+    document.getElementById("folder-remove").hidden = false;
+    say(done);
+    return;
+  }
+  const line = place(digest, name);
+  say(line ? `${done} (line ${line})` : `no execution of a container in the text; its digest is ${digest}`, !line);
 }
 
 async function travel(name, all) {
@@ -152,10 +167,8 @@ async function travel(name, all) {
   say("uploading");
   try {
     const digest = await upload(found);
-    const line = place(digest, name);
     const files = found.filter((one) => one.file).length;
-    say(line ? `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""} (line ${line})`
-      : `no execution of a container in the text; its digest is ${digest}`, !line);
+    take(digest, name, `${name} is at /work in the container, with ${files} file${files > 1 ? "s" : ""}`);
   } catch (fault) {
     say(`not uploaded: ${fault.message}`, true);
   }
@@ -205,6 +218,15 @@ zone.addEventListener("drop", async (event) => {
   travel(entry.name, found);
 });
 
+// A form that is sent during the upload would deploy without the folder.
+zone.closest("form").addEventListener("submit", (event) => {
+  if (!zone.hasAttribute("aria-busy")) return;
+  event.preventDefault();
+  event.stopImmediatePropagation();
+  say("wait until the files have arrived", true);
+  zone.scrollIntoView({ block: "center" });
+}, { capture: true });
+
 // The site fetches the files of a Git repository.
 const repository = document.getElementById("repository");
 async function fetched() {
@@ -214,9 +236,8 @@ async function fetched() {
   say("fetching");
   try {
     const found = await call("git", JSON.stringify({ Address: address }), "application/json");
-    const line = place(found.Bundle, address.split("#")[0].split("/").pop().replace(/\.git$/, "") || "files");
-    say(line ? `commit ${found.Commit.slice(0, 12)} is at /work in the container (line ${line})`
-      : `no execution of a container in the text; its digest is ${found.Bundle}`, !line);
+    const name = address.split("#")[0].split("/").pop().replace(/\.git$/, "") || "files";
+    take(found.Bundle, name, `commit ${found.Commit.slice(0, 12)} is at /work in the container`);
   } catch (fault) {
     say(`not fetched: ${fault.message}`, true);
   }

@@ -1,105 +1,89 @@
-// The form of a template beside the editor. What people write into the form changes the ensemble, and the other way round.
-const FILL_MS = 200;
+// The page "New deployment" asks the site what would become of the form, and shows the answer while people type.
+// The form works without this script: the site reads the fields themselves.
+const PAUSE_MS = 350;
+// Another site that was asked too often is asked again after this time.
+const AGAIN_MS = 10_000;
 const form = document.getElementById("deploy-form");
-const area = document.getElementById("source");
-const card = document.getElementById("template-form");
-const note = document.getElementById("template-note");
-const apart = document.getElementById("template-apart");
-const own = document.getElementById("size-own");
+const part = (id) => document.getElementById(id);
 let timer = 0;
-let asked = 0;
-let writing = false;
-// Whether the form has a change that the text lacks.
-let ahead = false;
+let changes = 0;
+let asking = false;
 
-const fieldOf = (name) => card.querySelector(`[name="field-${CSS.escape(name)}"]`);
-
-function say(text, wrong = false) {
-  note.textContent = text;
-  note.className = wrong ? "text-bad" : "text-secondary";
-}
-
-// Selects the size whose amounts the form has.
-function sized() {
-  const sizes = [...card.querySelectorAll("[data-size]")];
-  const fits = sizes.find((one) => Object.entries(JSON.parse(one.dataset.size)).every(
-    ([name, value]) => Number(fieldOf(name)?.value || 0) === Number(value)));
-  if (!own) return;
-  (fits || own).checked = true;
-  document.getElementById("amounts").hidden = Boolean(fits) && !document.activeElement?.closest("#amounts");
-}
-
-async function fill() {
-  asked += 1;
-  const mine = asked;
-  // A folder that folder.js has put into the text stays.
-  fieldOf("folder").value = /\{path: \/work, bundle: (\w+), read_only: false\}/.exec(area.value)?.[1] || "";
-  const answer = await fetch(card.dataset.fill, { method: "POST", body: new FormData(form), credentials: "same-origin" })
-    .then((found) => found.json(), () => ({ detail: "No connection to the site." }));
-  if (mine !== asked) return;
-  for (const field of card.querySelectorAll("[aria-invalid]")) field.removeAttribute("aria-invalid");
-  if (answer.source === undefined) {
-    say(answer.detail, true);
-    if (answer.field) fieldOf(answer.field)?.setAttribute("aria-invalid", "true");
-    return;
+function markWrongField() {
+  const { wrong, fault } = part("summary").dataset;
+  for (const note of form.querySelectorAll("[id^=field-][id$=-fault]")) {
+    const field = part(note.id.slice(0, -"-fault".length));
+    const isWrong = field.id === `field-${wrong}`;
+    note.textContent = isWrong ? fault : "";
+    if (isWrong) field.setAttribute("aria-invalid", "true");
+    else field.removeAttribute("aria-invalid");
   }
-  say("");
-  ahead = false;
-  writing = true;
-  area.value = answer.source;
-  area.dispatchEvent(new Event("input"));
-  writing = false;
 }
 
-// Whoever writes into the editor meanwhile keeps that text. A folder that comes into the text takes nothing from the form.
-area.addEventListener("input", (event) => {
-  if (writing) return;
+function show(html) {
+  for (const fresh of [...new DOMParser().parseFromString(html, "text/html").body.children]) {
+    const old = part(fresh.id);
+    if (old && window.Idiomorph) window.Idiomorph.morph(old, fresh.outerHTML);
+    else old?.replaceWith(fresh);
+  }
+  markWrongField();
+}
+
+// An answer about earlier values must not pass for one about these.
+function showUnknown() {
+  const said = "Not checked: the site does not answer";
+  for (const id of ["summary-fit", "summary-brief"]) part(id)?.replaceChildren(said);
+  part("summary-fit")?.setAttribute("class", "verdict verdict-grey");
+}
+
+function askIn(ms) {
   clearTimeout(timer);
-  asked += 1;
-  if (ahead && event.detail === "folder") fill();
-  else ahead = false;
+  timer = setTimeout(ask, ms);
+}
+
+// Only one request is under way at a time, and its answer counts only if nothing has changed meanwhile.
+async function ask() {
+  if (asking || document.hidden) return;
+  asking = true;
+  const asked = changes;
+  const body = new FormData(form);
+  body.delete("secret-value");
+  const html = await fetch(form.dataset.summary, { method: "POST", body, redirect: "error" })
+    .then((answer) => (answer.ok ? answer.text() : ""))
+    .catch(() => "");
+  asking = false;
+  if (asked !== changes) { askIn(PAUSE_MS); return; }
+  if (html) show(html);
+  else showUnknown();
+  part("summary").removeAttribute("aria-busy");
+  if (!html || "pending" in part("summary").dataset) askIn(AGAIN_MS);
+}
+
+form.addEventListener("input", ({ target }) => {
+  if (target.closest(".secret-new, .templates, #repository")) return;
+  // A custom size begins with the amounts of the one before.
+  for (const [name, value] of Object.entries(JSON.parse(target.dataset.size || "{}"))) {
+    if (part(`field-${name}`)) part(`field-${name}`).value = value;
+  }
+  changes += 1;
+  part("summary").setAttribute("aria-busy", "true");
+  askIn(PAUSE_MS);
 });
 
-// What people have just written counts, too, when they press Enter at once.
-form.addEventListener("submit", async (event) => {
-  if (!ahead) return;
+// Enter after the name of a new secret must not deploy.
+part("secret-name")?.addEventListener("keydown", (event) => {
+  if (event.key !== "Enter") return;
   event.preventDefault();
-  event.stopPropagation();
-  clearTimeout(timer);
-  await fill();
-  if (!ahead) form.requestSubmit(event.submitter);
+  part("secret-value").focus();
 });
 
-card.addEventListener("input", (event) => {
-  if (event.target.dataset.size) {
-    for (const [name, value] of Object.entries(JSON.parse(event.target.dataset.size))) {
-      const field = fieldOf(name);
-      if (field) field.value = value;
-    }
-  }
-  if (event.target === own) document.getElementById("amounts").hidden = false;
-  else sized();
-  if (!apart.hidden) return;
-  ahead = true;
+// A double click deploys once.
+form.addEventListener("submit", ({ submitter }) => {
   clearTimeout(timer);
-  timer = setTimeout(fill, FILL_MS);
-});
-document.getElementById("template-anew").addEventListener("click", () => {
-  apart.hidden = true;
-  fill();
+  if (submitter) setTimeout(() => { submitter.disabled = true; });
 });
 
-// The editor has checked its text. `form` has the values that the text has, null if the form cannot show it.
-document.addEventListener("checked", (event) => {
-  const values = event.detail.form;
-  if (card.contains(document.activeElement) && values) return;
-  apart.hidden = Boolean(values);
-  if (!values) return;
-  for (const [name, value] of Object.entries(values)) {
-    const field = fieldOf(name);
-    if (field) field.value = value;
-  }
-  say("");
-  sized();
-});
-sized();
+// Machines fill up while the page is in the background, and the history may bring back other values than the page came with.
+document.addEventListener("visibilitychange", () => askIn(0));
+if (performance.getEntriesByType("navigation")[0]?.type === "back_forward") askIn(PAUSE_MS);
+else if ("pending" in part("summary").dataset) askIn(0);

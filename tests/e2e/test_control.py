@@ -328,7 +328,7 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
             assert window.violations() == [], name
             assert window.overflow() <= 0, name
 
-        page = window.open("/deployments/new/")
+        page = window.open("/deployments/new/?mode=text")
         page.locator("#source").fill(json.dumps(tree(0.9)))
         page.get_by_role("button", name="Plan").click()
         expect(page.locator("#plan")).to_contain_text("it could wait in the queue")

@@ -32,8 +32,9 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     expect(page.get_by_role("dialog", name="Send private files?")).to_contain_text("The folder has .env.")
     page.get_by_role("button", name="Leave them out").click()
     expect(page.locator("#folder-state")).to_have_text(
-        "my project is at /work in the container, with 2 files (line 13)"
+        "my project is at /work in the container, with 2 files"
     )
+    page.get_by_role("button", name="Edit as text").click()
     expect(page.locator("#verdict")).to_have_text("valid")
     first = page.input_value("#source")
 
@@ -54,11 +55,11 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     text = page.input_value("#source")
     assert text.count("bundle:") == 1
     # A change in the form keeps it.
+    page.get_by_role("button", name="Form", exact=True).click()
     page.get_by_label("Command").fill(
         "sh -c 'cat a.txt; stat -c %Y a.txt; ls -d empty; wc -c < data/é/large'"
     )
-    expect(page.locator("#source")).to_have_value(re.compile("wc -c"))
-    assert re.findall("bundle: .*", text) == re.findall("bundle: .*", page.input_value("#source"))
+    assert re.findall(r"bundle: (\w+)", text) == [page.input_value("#field-folder")]
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url("**/deployments/*/")
     made = page.url.rstrip("/").rpartition("/")[2]

@@ -46,10 +46,13 @@ def test_a_stranger_is_asked_to_log_in(site: Site, browser: Browser) -> None:
 
 
 def test_the_editor_marks_the_wrong_line_while_typing(window: Visitor) -> None:
-    page = window.open("/deployments/new/")
+    page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(SERVICE.replace("type: service", "type: servant"))
     expect(page.locator("#verdict")).to_contain_text("problem")
     expect(page.locator("#gutter .mark-error").first).to_have_text("5")
+    wrong = page.locator("#colours .line-error").first
+    expect(wrong).to_have_attribute("data-said", re.compile("servant"))
+    expect(wrong.locator(".code-key")).to_have_text("type")
     page.locator(".problem-line").first.click()
     assert page.evaluate("getSelection().toString() || document.activeElement.id") is not None
     page.locator("#source").fill(SERVICE)
@@ -62,27 +65,62 @@ def test_the_editor_marks_the_wrong_line_while_typing(window: Visitor) -> None:
 def test_the_form_and_the_ensemble_change_each_other(window: Visitor) -> None:
     page = window.open("/deployments/new/")
     source = page.locator("#source")
+    as_text, as_form = (page.get_by_role("button", name=one, exact=True) for one in ("Edit as text", "Form"))
     page.get_by_label("Image").fill('odd "image": {')
-    expect(source).to_have_value(re.compile(r'image: "odd \\"image\\": \{"\n'))
-    page.get_by_label("GPU", exact=True).check()
-    expect(source).to_have_value(re.compile(r"gpus: \[\{\}\]"))
+    page.get_by_role("radio", name="GPU", exact=True).check()
     page.get_by_label("Port to open").fill("70000")
-    expect(page.locator("#template-note")).to_contain_text("a port from 1 to 65535")
+    expect(page.locator("#field-port-fault")).to_contain_text("a port from 1 to 65535")
     page.get_by_label("Port to open").fill("")
+    expect(page.locator("#field-port-fault")).to_be_empty()
+    as_text.click()
+    expect(source).to_have_value(re.compile(r'gpus: \[\{\}\][\s\S]*image: "odd \\"image\\": \{"\n'))
     source.fill(source.input_value().replace('"task"', '"service"').replace("cores: 4", "cores: 3"))
+    as_form.click()
     expect(page.get_by_label("Service or task")).to_have_value("service")
-    expect(page.get_by_label("Cores")).to_have_value("3")
-    expect(page.get_by_label("own", exact=True)).to_be_checked()
-    # What the form cannot show stays until somebody asks for another text.
+    expect(page.get_by_label("Cores", exact=True)).to_have_value("3")
+    expect(page.get_by_label("Custom size")).to_be_checked()
+    # What the form cannot show stays until somebody discards it.
+    as_text.click()
     source.fill(source.input_value() + "spread: true\n")
-    anew = page.get_by_role("button", name="Write the text anew")
-    expect(anew).to_be_visible()
-    page.get_by_label("Image").fill("other:1")
+    as_form.click()
+    expect(page.locator("#template-apart")).to_be_in_viewport()
     expect(source).to_have_value(re.compile("spread: true"))
-    anew.click()
-    expect(source).to_have_value(re.compile("other:1"))
-    expect(source).not_to_have_value(re.compile("spread"))
+    page.get_by_role("button", name="Discard the text").click()
+    expect(page.get_by_label("Image")).to_have_value('odd "image": {')
     assert window.violations() == []
+
+
+@pytest.mark.parametrize("width", [1440, 390])
+def test_the_summary_answers_in_view_while_somebody_types(
+    site: Site, browser: Browser, cookies: str, width: int
+) -> None:
+    with visitor(browser, site, width=width, state=cookies) as window:
+        page = window.open("/deployments/new/")
+        answer = page.locator("#summary-fit" if width > 1000 else "#summary-brief")
+        page.get_by_label("Custom size").check()
+        page.get_by_label("Cores", exact=True).fill("1000")
+        expect(answer).to_contain_text("Fits no machine")
+        for place in (page.get_by_label("Name", exact=True), page.get_by_text("More options")):
+            place.scroll_into_view_if_needed()
+            expect(answer).to_be_in_viewport(ratio=1)
+            expect(page.get_by_role("button", name="Deploy", exact=True)).to_be_in_viewport(ratio=1)
+        assert (window.violations(), window.overflow() <= 0) == ([], True)
+        page.get_by_role("button", name="Show as command").click()
+        expect(page.locator("#command-dialog")).to_be_in_viewport()
+        expect(page.locator("#command-dialog")).to_contain_text("cores: 1000")
+        assert window.complaints == []
+
+
+def test_without_scripts_the_fields_are_deployed(site: Site, browser: Browser, cookies: str) -> None:
+    with browser.new_context(java_script_enabled=False, storage_state=json.loads(cookies)) as context:
+        page = context.new_page()
+        page.goto(f"{site.url}/deployments/new/")
+        page.get_by_label("Name", exact=True).fill("no-scripts")
+        page.get_by_label("Custom size").check()
+        page.get_by_label("Cores", exact=True).fill("999")
+        page.get_by_role("button", name="Deploy", exact=True).click()
+        expect(page.locator("#deployment-head .page-title")).to_contain_text("no-scripts")
+    assert "cores: 999" in site.json("show", "no-scripts")["source"]
 
 
 def test_enter_deploys_what_was_written_last(window: Visitor) -> None:
@@ -108,7 +146,7 @@ def test_the_editor_says_what_may_stand_there_and_puts_it_in_once(window: Visito
 
 def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     require("bwrap")
-    page = window.open("/deployments/new/")
+    page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(SERVICE)
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))

@@ -36,6 +36,7 @@ def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
     expect(page.locator("#panel-nodes")).to_contain_text("1 core · 4 GiB")
 
     page.get_by_role("link", name="Deploy", exact=True).click()
+    page.get_by_role("button", name="Edit as text").click()
     page.locator("#source").fill(SERVICE)
     expect(page.locator("#verdict")).to_have_text("valid")
     page.get_by_role("button", name="Deploy", exact=True).click()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -56,7 +55,6 @@ def test_the_page_fetches_a_repository(window: Visitor, address: str) -> None:
     page.get_by_role("button", name="Fetch").click()
     expect(page.locator("#folder-state")).to_contain_text("is at /work in the container")
     page.get_by_label("Command").fill("sh train.sh")
-    expect(page.locator("#source")).to_have_value(re.compile("train.sh"))
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url("**/deployments/*/")
     made = page.url.rstrip("/").rpartition("/")[2]

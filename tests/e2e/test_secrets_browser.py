@@ -67,7 +67,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     expect(page.get_by_text("API_KEY is deleted")).to_be_visible()
     expect(row).to_have_count(0)
     # The editor says what is missing before anybody deploys.
-    page = window.open("/deployments/new/")
+    page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(window.site.json("show", key)["source"])
-    expect(page.get_by_text("there is no secret 'API_KEY'")).to_be_visible()
+    expect(page.locator("#problems").get_by_text("there is no secret 'API_KEY'")).to_be_visible()
     window.complaints[:] = [one for one in window.complaints if "422" not in one]

@@ -70,6 +70,7 @@ def onboard(page: Page) -> None:
 
 def run_example(page: Page, state: str, worker: subprocess.Popen[bytes]) -> None:
     """Deploy the example from the page of a new deployment, and see it complete without a reload."""
+    page.get_by_role("button", name="Edit as text").click()
     page.locator("#source").fill((ROOT / "examples" / "hello.yaml").read_text())
     expect(page.locator("#verdict")).to_have_text("valid")
     worker.send_signal(signal.SIGSTOP)  # or the example could end before its page has loaded

@@ -193,13 +193,16 @@ def chat(tmp_path: Path) -> Iterator[str]:
 def deployed(window: Visitor, template: str, fields: dict[str, str], folder: Path | None = None) -> str:
     """Deploy with a template's form, and perhaps a folder; return the deployment's id."""
     page = window.open("/deployments/new/")
+    if not page.get_by_role("link", name=template).is_visible():
+        page.locator("#more-templates > summary").click()
     page.get_by_role("link", name=template).click()
-    page.get_by_role("radio", name="own").check()
+    page.get_by_role("radio", name="Custom size").check()
+    page.get_by_text("More options").click()
     for label, value in fields.items():
         page.get_by_label(label, exact=True).fill(value)
     if folder:
         page.locator("#folder-input").set_input_files(folder)
-        expect(page.locator("#source")).to_have_value(re.compile("bundle: [0-9a-f]{64}"))
+        expect(page.locator("#field-folder")).to_have_value(re.compile("[0-9a-f]{64}"))
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))
     return page.url.rstrip("/").rpartition("/")[2]

@@ -166,7 +166,7 @@ def onboard(window: Visitor, name: str) -> None:
 
 
 def deploy(window: Visitor, text: str) -> str:
-    page = window.open("/deployments/new/")
+    page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(text)
     page.get_by_role("button", name="Deploy", exact=True).click()
     page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))

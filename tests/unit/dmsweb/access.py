@@ -134,7 +134,7 @@ V: api/v1/nodes/(?P<pk>[/.]+)/samples/ api/v1/outgoing/ api/v1/outgoing/(?P<pk>[
 V: api/v1/peer-events/ api/v1/peer-events/(?P<pk>[/.]+)/
 V: api/v1/peers/(?P<did>did:[/]+)/ api/v1/ports/ api/v1/ports/(?P<pk>[/.]+)/ api/v1/reservations/
 V: api/v1/reservations/(?P<allocation_id>[/]+)/ api/v1/tokens/
-V: POST:deployments/fill/
+V: POST:deployments/new/summary/
 V: queue/ usage/ POST:usage/stop/
 V: images/ volumes/ volumes/<int:pk>/ api/v1/images/ api/v1/images/(?P<pk>[/.]+)/
 V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/

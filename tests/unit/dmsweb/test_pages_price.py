@@ -47,7 +47,7 @@ def test_bid_plan_and_pages_name_the_same_sum(people):
     assert browser.get(f"/api/v1/deployments/{deployment.pk}/").json()["price"] == plan["price"]
     form = {"source": json.dumps(TREE)}
     assert SUM in browser.post("/deployments/new/", form | {"plan": "1"}).content.decode()
-    assert browser.post("/deployments/check/", form).json()["price"] == SUM
+    assert SUM in browser.post("/deployments/new/summary/", form).content.decode()
 
 
 def test_the_form_asks_above_the_limit(people):

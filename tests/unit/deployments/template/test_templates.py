@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 from pathlib import Path
 
 import pytest
@@ -39,8 +40,6 @@ def test_all_files_are_templates() -> None:
     port=st.integers(1, 65_535),
 )
 def test_no_text_changes_the_structure(image, words, variables, port) -> None:
-    import shlex
-
     one = ALL["container"]
     lines = [f"{name}={' '.join(value.split())}".strip() for name, value in variables]
     values = one.defaults | {
@@ -72,6 +71,18 @@ def test_an_uploaded_folder_stays_when_the_form_changes(name: str) -> None:
     assert read(one, text) == values == read(one, text.replace("\n", "\r\n"))
 
 
+@given(
+    names=st.lists(st.from_regex(r"\A[a-z]{1,6}\Z"), max_size=3, unique=True),
+    results=st.lists(TEXT.filter(bool), max_size=3),
+    folder=TEXT.filter(lambda text: ":" not in text),
+)
+def test_volumes_and_results_are_read_back(names, results, folder) -> None:
+    one = ALL["container"]
+    mounts = [f"{name}:/{name}{folder}" for name in names]
+    values = one.defaults | {"volumes": shlex.join(mounts), "results": shlex.join(results)}
+    assert read(one, fill(one, values)) == values
+
+
 def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
     one = ALL["container"]
     text = fill(one, one.defaults)
@@ -93,6 +104,9 @@ def test_a_text_that_the_form_cannot_show_is_not_read() -> None:
         ("port", "1.5", "Port to open"),
         ("command", "echo 'a", "Command"),
         ("variables", "HOME", "Variables"),
+        ("volumes", "data", "Volumes"),
+        ("volumes", "/etc:/data", "Volumes"),
+        ("results", "'out", "Results"),
         ("type", "both", "Service or task"),
         ("image", "", "Image: a value is required"),
     ],

@@ -1,0 +1,1 @@
+"""The page "New deployment": its fields, its editor, and the summary that answers them."""

@@ -1,0 +1,143 @@
+"""The context of the page "New deployment", and of the parts of it that answer while somebody types."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from django.http import HttpRequest
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from deployments.ensemble.keywords import keywords
+from deployments.pages.editor import converted
+from deployments.pages.examples import examples
+from deployments.pages.form import rules
+from deployments.pages.form.asking import RecentBids
+from deployments.pages.form.draft import FORM, Draft, offered
+from deployments.pages.form.places import SizeOffer
+from deployments.pages.form.summary import Options, Planner
+from deployments.secret.selectors import usable_by
+from deployments.sharing.teams import own_teams
+from deployments.template.library import FIRST
+from deployments.template.rules import MORE, Field, Kind, Template
+from deployments.volume.told import names_there
+from node.actors.invocation import may
+from node.models import Peer
+from node.selectors import own_site_name
+
+NEW: Final = "/dms/node/deployment/new"
+PLAN: Final = "/dms/node/deployment/plan"
+SECRET_SET: Final = "/dms/node/deployment/secret/set"  # noqa: S105
+# The icons of our templates, in the order in which the page offers them.
+ICONS: Final = {
+    FIRST: "box",
+    "jupyterlab": "notebook",
+    "vs-code": "code",
+    "pytorch": "flame",
+    "ollama": "message",
+    "vllm": "cpu",
+    "postgresql": "database",
+    "minio": "archive",
+    "static-site": "world",
+}
+TILES: Final = 4
+# Fields about files come after those about what runs and where.
+OF_FILES: Final = (Kind.PATHS, Kind.MOUNTS, Kind.VOLUME, Kind.SECRET)
+
+
+@dataclass(frozen=True, slots=True)
+class Tile:
+    """A template with its icon."""
+
+    template: Template
+    icon: str
+
+    @property
+    def brief(self) -> str:
+        """The beginning of its description, which fits on the tile."""
+        return re.split(r"[.,] |\.$", self.template.about, maxsplit=1)[0]
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """A field with its value, and what is wrong with that."""
+
+    field: Field
+    value: str
+    fault: Refusal | None = None
+
+
+def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
+    """Return the summary, the sizes and the machines. `asks`: other sites may be asked, which takes time."""
+    identity = identity_of(request)
+    context: dict[str, object] = {
+        "asked": draft,
+        "options": options,
+        "glyph": ICONS.get(draft.template.name, "box") if draft.mode == FORM else "code",
+        "where": rules.first_of(draft.template, Kind.NODE),
+        "takes_secrets": any(one.kind in (Kind.VARIABLES, Kind.SECRET) for one in draft.template.fields),
+        "site_name": own_site_name(),
+        "sizes": [SizeOffer(size) for size in rules.sizes_of(draft.template)],
+        "wrong": draft.fault.members.get("field", "") if draft.fault else "",
+    }
+    with suppress(Refusal):
+        context["command"] = rules.command_for(converted(draft.source()), [*options.words, "--wait"])
+    if not may(identity, PLAN):
+        return context
+    planner = Planner(identity, options, RecentBids(asks=asks))
+    context |= {"summary": planner.summary(draft), "own_only": planner.own_only}
+    if draft.mode == FORM:
+        places = planner.places(draft) if rules.first_of(draft.template, Kind.NODE) else []
+        context |= {"sizes": planner.sizes(draft), "places": places}
+    return context | {"pending": bool(planner.bids.unasked)}
+
+
+def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
+    """Return the context of the whole page; see `answers` for `asks`."""
+    identity = identity_of(request)
+    tiles = _tiles(draft)
+    usable = sorted({row.full_name for row in usable_by(identity).found.values()})
+    context: dict[str, object] = {
+        "tiles": tiles[:TILES],
+        "more_tiles": tiles[TILES:],
+        "may_deploy": may(identity, NEW),
+        "may_set_secret": may(identity, SECRET_SET),
+        "teams": own_teams(identity, NEW),
+        "pooled": Peer.objects.exists(),
+        "secrets": usable,
+    }
+    if draft.mode == FORM:
+        context |= _rows(draft) | {"volumes": sorted(names_there(identity))}
+    else:
+        context |= {"source": draft.text, "examples": examples(), "keywords": keywords()}
+    return context | answers(request, draft, options, asks=asks)
+
+
+def _tiles(draft: Draft) -> list[Tile]:
+    """Return all templates. The chosen one is among the first, which are in view."""
+    order = {name: number for number, name in enumerate(ICONS)}
+    found = sorted(offered().values(), key=lambda one: order.get(one.name, len(order)))
+    if draft.template in found[TILES:]:
+        found.remove(draft.template)
+        found.insert(TILES - 1, draft.template)
+    return [Tile(one, ICONS.get(one.name, "box")) for one in found]
+
+
+def _rows(draft: Draft) -> dict[str, object]:
+    template, fault = draft.template, draft.fault
+    groups: dict[str, list[Row]] = {"first": [], "amounts": [], "files": [], "more": []}
+    amounts, where = rules.amounts_of(template), rules.first_of(template, Kind.NODE)
+    for one in template.fields:
+        group = "more" if one.category == MORE else "files" if one.kind in OF_FILES else "first"
+        own = fault if fault and fault.members.get("field") == one.name else None
+        if one.name != where:
+            groups["amounts" if one in amounts else group].append(Row(one, draft.values[one.name], own))
+    return {
+        "rows": groups,
+        "more_open": any(row.fault or row.value.strip() != row.field.default for row in groups["more"]),
+        "secret_variables": bool(rules.first_of(template, Kind.VARIABLES)),
+        "secret_field": draft.values.get(rules.first_of(template, Kind.SECRET)),
+    }

@@ -1,0 +1,122 @@
+"""Sizes, secrets and the command line of the form, and the words for whether work fits."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from capabilities.rules.product import DMS
+from deployments.template.rules import RESOURCES, Field, Kind, Template
+from node.pages.rules.formats import count
+
+CUSTOM: Final = "own"
+AMOUNTS: Final = ("cores", "ram", "disk", "gpus")
+_ONLY_A_SECRET: Final = re.compile(r"(\w+)=\$\{secret:([^{}]+)\}")
+
+
+class Fit(Enum):
+    """Whether work finds room, as a word, a colour and an icon."""
+
+    NOW = ("Fits now", "green", "circle-check")
+    WAITS = ("Busy, would wait", "orange", "clock")
+    NOWHERE = ("Fits no machine", "red", "ban")
+    NOT_THERE = ("Does not fit", "grey", "ban")
+    OVER_QUOTA = ("Over your quota", "red", "ban")
+    ASKING = ("Asking other sites", "grey", "circle-dashed")
+    UNKNOWN = ("“Plan” tells whether it fits", "grey", "circle-dashed")
+    SILENT = ("No answer", "grey", "circle-dashed")
+    WRONG = ("Not ready to deploy", "red", "alert-circle")
+
+    def __init__(self, word: str, colour: str, icon: str) -> None:
+        self.word, self.colour, self.icon = word, colour, icon
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """Amounts that people choose with one click. Memory and disk are in GiB."""
+
+    key: str
+    title: str
+    cores: int
+    ram: int
+    disk: int
+    gpus: int = 0
+
+    @property
+    def values(self) -> dict[str, str]:
+        """The amounts as the values of their fields."""
+        return {name: str(getattr(self, name)) for name in AMOUNTS}
+
+    @property
+    def words(self) -> str:
+        """Its cores and memory for people."""
+        return f"{count(self.cores, 'core')} · {self.ram} GiB"
+
+
+SIZES: Final = (
+    Size("small", "Small", 1, 2, 5),
+    Size("medium", "Medium", 4, 8, 20),
+    Size("large", "Large", 8, 32, 100),
+    Size("gpu", "GPU", 4, 16, 50, gpus=1),
+)
+
+
+def amounts_of(template: Template) -> list[Field]:
+    """Return the fields that a size fills in; none unless the template asks for cores and memory."""
+    found = [one for one in template.fields if one.category == RESOURCES and one.name in AMOUNTS]
+    return found if {"cores", "ram"} <= {one.name for one in found} else []
+
+
+def sizes_of(template: Template) -> list[Size]:
+    """Return the sizes that the template has the fields for."""
+    names = {one.name for one in amounts_of(template)}
+    return [size for size in SIZES if names and (not size.gpus or "gpus" in names)]
+
+
+def amounts_in(template: Template, size: Size) -> dict[str, str]:
+    """Return the values that a size gives to the fields of the template."""
+    return {one.name: size.values[one.name] for one in amounts_of(template)}
+
+
+def size_in(template: Template, values: Mapping[str, str]) -> str:
+    """Return the key of the size that has these amounts, or `CUSTOM`."""
+    same = (size.key for size in sizes_of(template) if amounts_in(template, size).items() <= values.items())
+    return next(same, CUSTOM)
+
+
+def variable_for(secret: str) -> str:
+    """Return the name of the variable that holds a chosen secret."""
+    return re.sub(r"\W", "_", secret.rpartition("/")[2])
+
+
+def with_secrets(variables: str, secrets: Iterable[str]) -> str:
+    """Return the text of a field of variables with a line for each secret."""
+    return "\n".join([variables, *(f"{variable_for(name)}=${{secret:{name}}}" for name in secrets)])
+
+
+def without_secrets(variables: str) -> tuple[str, tuple[str, ...]]:
+    """Take the lines of `with_secrets` out of a text. Return the rest, and the names of their secrets."""
+    rest, secrets = [], []
+    for line in variables.split("\n"):
+        if (found := _ONLY_A_SECRET.fullmatch(line)) and found[1] == variable_for(found[2]):
+            secrets.append(found[2])
+        else:
+            rest.append(line)
+    return "\n".join(rest), tuple(secrets)
+
+
+def first_of(template: Template, kind: Kind) -> str:
+    """Return the name of the template's first field of this kind; empty if it has none."""
+    return next((one.name for one in template.fields if one.kind is kind), "")
+
+
+def command_for(source: str, options: Sequence[str]) -> str:
+    """Return the lines for a shell that deploy this text."""
+    text, end = source.replace("\r\n", "\n").rstrip("\n"), "END"
+    while end in text.split("\n"):
+        end += "_"
+    return f"{DMS} deploy {shlex.join(['-f', '-', *options])} <<'{end}'\n{text}\n{end}"

@@ -1,0 +1,233 @@
+"""The page "New deployment". Each of its buttons sends the whole form, so it works without scripts."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse, JsonResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.views.decorators.debug import sensitive_post_parameters
+from django.views.decorators.http import require_POST
+
+from capabilities.caller import identity_of
+from capabilities.rules.refusal import Refusal
+from deployments.consent.rules import CONSENT_NEEDED, Machines
+from deployments.consent.views import accept_posted
+from deployments.ensemble import Parsed, Problem, parse
+from deployments.ensemble.secrets import names_in
+from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
+from deployments.pages.editor import converted, problems_of, translated
+from deployments.pages.examples import examples
+from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
+from deployments.pages.form.page import NEW, PLAN, SECRET_SET, answers, page
+from deployments.pages.form.summary import Options
+from deployments.rules import states
+from deployments.secret.selectors import usable_by
+from deployments.secret.services import secrets_missing
+from deployments.selectors import visible_to
+from deployments.template.rules import FOLDER
+from deployments.translate.allowed import with_one_command
+from node.capability.rules.money import ABOVE_LIMIT
+from node.machine.rules.ledger import STORED
+from node.pages.requests import invoke
+
+PLAN_ORDER = ("needed", "free", "allocated", "committed", *STORED, "used_by_others", "onboarded")
+PLAN_WORDS = {
+    "needed": "needed in total",
+    "volumes": "held by volumes",
+    "images": "held by images",
+    "kept_containers": "held by kept containers",
+    "used_by_others": "used by others on the machine",
+}
+
+
+@sensitive_post_parameters("secret-value")
+@login_required
+def deployment_new(request: HttpRequest) -> HttpResponse:
+    """Show the fields or the editor; a POST does what the pressed button says, and by default deploys."""
+    if request.method != "POST":
+        return _begin(request)
+    form = request.POST
+    try:
+        draft = posted(form)
+    except Refusal as refusal:
+        messages.error(request, refusal.told)
+        return redirect(request.path)
+    try:
+        draft = _with_new_secret(request, draft)
+    except Refusal as refusal:
+        return _shown(
+            request, draft, status=refusal.status, secret_refusal=refusal, secret_name=form.get("secret-name")
+        )
+    if act := form.get("act"):
+        return _edited(request, draft, act)
+    planning = "plan" in form or (BUTTON in form and "planned" in form)
+    return _plan(request, draft) if planning else _deploy(request, draft)
+
+
+@require_POST
+@login_required
+def deployment_summary(request: HttpRequest) -> HttpResponse:
+    """Return the parts of the page that answer the form as it is now."""
+    try:
+        draft = posted(request.POST)
+    except Refusal as refusal:
+        return HttpResponse(refusal.told, status=refusal.status, content_type="text/plain")
+    return render(
+        request, "deployments/form/answers.html", answers(request, draft, _options(request), asks=True)
+    )
+
+
+@require_POST
+@login_required
+def deployment_check(request: HttpRequest) -> JsonResponse:
+    """Return the errors and warnings for the text in the editor, with their lines, without deploying it."""
+    source = request.POST.get("source", "")
+    done = translated(source)
+    if done is None:
+        parsed = parse(source)
+        # A next version has the secrets of its owner, who may be somebody else.
+        missing = {} if "base" in request.POST else _missing_secrets(request, parsed, source)
+        return JsonResponse(parsed.document() | missing)
+    differs = [problem.document() for problem in with_one_command(done).not_carried]
+    errors = [problem.document() for problem in done.errors]
+    return JsonResponse({"valid": not errors, "errors": errors, "warnings": differs})
+
+
+def _missing_secrets(request: HttpRequest, parsed: Parsed, source: str) -> dict[str, object]:
+    """Return the errors about missing secrets in a valid text, each at the first line with the name."""
+    if parsed.ensemble is None or parsed.faults:
+        return {}
+    names = sorted(names_in(parsed.ensemble))
+    found = []
+    for reason in secrets_missing(identity_of(request), {name: [name] for name in names}) if names else ():
+        line = source[: source.find(reason.path)].count("\n") + 1
+        # This page needs no command to make a secret.
+        hint = re.sub("set it: .*", 'add it under "Secrets"', reason.hint)
+        found.append(Problem("", line, 1, reason.message, hint).document())
+    return {"valid": False, "errors": found} if found else {}
+
+
+def _begin(request: HttpRequest) -> HttpResponse:
+    query, draft = request.GET, begun(request.GET.get("template", ""))
+    if again := query.get("again"):
+        identity = identity_of(request)
+        # A job of another site is only a part of an ensemble, so it cannot be deployed again.
+        rows = visible_to(identity).filter(site="").only("version", "name", "owner", "status", "desired")
+        row = get_object_or_404(rows, pk=again)
+        runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stopping
+        fields = in_fields(row.source)
+        draft = (
+            fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
+        )
+        return _shown(request, draft, Options(name=row.name if runs else "", replace=runs))
+    if example := next((one for one in examples() if one.name == query.get("example")), None):
+        return _shown(request, replace(draft, text=example.source))
+    return _edited(request, draft, TEXT) if query.get("mode") == TEXT else _shown(request, draft)
+
+
+def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
+    """Answer a button that changes only the page."""
+    if act == TEXT:
+        if draft.fault:
+            return _refused(request, draft, draft.fault)
+        draft = replace(draft, text=draft.source())
+    elif act == FORM and draft.text is not None:
+        fields = in_fields(draft.text, draft.template.name)
+        if fields is None and draft.text.strip():
+            return _shown(request, draft, apart=True)
+        draft = fields or begun(draft.template.name)
+    elif act == "discard-text":
+        draft = replace(draft, text=None)
+    elif act == "remove-folder":
+        draft = draft.changed({FOLDER: ""})
+    elif act == "secret":
+        return _shown(request, draft, secret_stored=request.POST["secret-name"])
+    return _shown(request, draft)
+
+
+def _with_new_secret(request: HttpRequest, draft: Draft) -> Draft:
+    """Store the secret in the form, whichever button has sent it: the page never sends a value back."""
+    form = request.POST
+    name, value = form.get("secret-name", "").strip(), form.get("secret-value", "")
+    if not value and form.get("act") != "secret":
+        return draft
+    if not (name and value):
+        raise Refusal("invalid_request", "a secret needs a name and a value", status=422)
+    known = usable_by(identity_of(request)).found.get(name)
+    if known and not known.team_id:
+        hint = "choose it here, or change its value on the page Secrets"
+        raise Refusal("secret_exists", f"you have a secret {name} already", status=409, hint=hint)
+    # Browsers send line breaks as CR LF, which no key file has.
+    stored = invoke(request, SECRET_SET, {"Name": name, "Secret": value.replace("\r\n", "\n")})
+    return draft.with_secret(stored["Name"])
+
+
+def _options(request: HttpRequest) -> Options:
+    form = request.POST
+    return Options(
+        # The fields have a name of their own.
+        name="" if form.get("mode") == FORM else form.get("running", ""),
+        team=form.get("team", ""),
+        queue=bool(form.get("queue")),
+        replace=bool(form.get("replace")),
+        own_machines=form.get("machines") == Machines.OWN,
+    )
+
+
+def _payload(request: HttpRequest, draft: Draft) -> dict[str, object]:
+    options = _options(request)
+    return {
+        "Ensemble": converted(draft.source()),
+        "Name": options.name,
+        "Queue": options.queue,
+        "Replace": options.replace,
+        "Team": options.team,
+        "Agreed": bool(request.POST.get("agreed")),
+    } | ({"Machines": Machines.OWN} if options.own_machines else {})
+
+
+def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
+    try:
+        payload = _payload(request, draft)
+        give_posted(request, identity_of(request))
+        accept_posted(request)
+        answer = invoke(request, NEW, payload)
+    except Refusal as refusal:
+        if refusal.code == ABOVE_LIMIT:
+            return _shown(request, draft, question=refusal.detail)
+        if refusal.code == CONSENT_NEEDED:
+            return _shown(request, draft, consent=refusal.members["consent"])
+        return _refused(request, draft, refusal)
+    return redirect("deployment", answer["EnsembleID"])
+
+
+def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:
+    identity = identity_of(request)
+    try:
+        give_posted(request, identity)
+        answer = invoke(request, PLAN, _payload(request, draft))
+    except Refusal as refusal:
+        return _refused(request, draft, refusal)
+    amounts = [(f"{item['subject']} needs", item["needed"]) for item in answer["allocations"]]
+    amounts += [(PLAN_WORDS.get(name, name), answer["totals"][name]) for name in PLAN_ORDER]
+    lacking = lacking_in_text(request, draft.source(), identity) if names_allowance(answer["reasons"]) else []
+    return _shown(request, draft, plan=answer, plan_amounts=amounts, lacking=lacking)
+
+
+def _refused(request: HttpRequest, draft: Draft, refusal: Refusal) -> HttpResponse:
+    source = "" if draft.fault else draft.source()
+    lacking = lacking_in_text(request, source, identity_of(request)) if refusal.code == "confinement" else []
+    problems = [] if draft.fault else problems_of(source, refusal)
+    return _shown(request, draft, status=refusal.status, refusal=refusal, problems=problems, lacking=lacking)
+
+
+def _shown(
+    request: HttpRequest, draft: Draft, options: Options | None = None, *, status: int = 200, **more: object
+) -> HttpResponse:
+    options = options or _options(request)
+    context = page(request, draft, options, asks="plan" in more) | more
+    return render(request, "deployments/new.html", context, status=status)

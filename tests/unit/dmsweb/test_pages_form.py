@@ -1,0 +1,137 @@
+"""The page "New deployment" deploys what its fields say, and its summary answers them."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from deployments.ensemble import parse
+from deployments.models import Bid, Deployment, Secret
+from deployments.pages.form.draft import begun
+from deployments.pages.form.rules import Fit, command_for, with_secrets, without_secrets
+from node.models import Node, Reservation
+from node.outside import OUTSIDE
+
+NEW, SUMMARY = "/deployments/new/", "/deployments/new/summary/"
+VALUE = "nobody may read this"
+
+
+@pytest.fixture(autouse=True)
+def docker_and_no_probe(monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest) -> None:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    if "people" in request.fixturenames:
+        request.getfixturevalue("people")
+        Node.objects.update(executors={"docker": {"available": True}})
+
+
+def fields(template: str = "container", **values: str) -> dict[str, Any]:
+    given = {f"field-{name}": value for name, value in (begun(template).values | values).items()}
+    return {"mode": "form", "template": template, "size": "own", **given}
+
+
+def main_of(deployment: Deployment) -> Any:
+    return parse(deployment.source).required().allocations["main"]
+
+
+def test_the_fields_count_and_no_text_beside_them(people):
+    form = fields(name="mine", image="other:1", results="out", volumes="data:/data", cores="3")
+    answer = people.client("bob").post(NEW, form | {"size": "small", "source": "stale: text"})
+    made = Deployment.objects.get()
+    main = main_of(made)
+    assert (answer.status_code, made.name, main.execution.params["image"]) == (302, "mine", "other:1")
+    assert [(one.src, one.mount_destination) for one in main.volumes] == [("data", "/data")]
+    assert 'results: ["out"]' in made.source and "cores: 1}" in made.source
+
+
+def test_a_wrong_field_gets_the_focus_and_the_others_keep_their_values(people):
+    answer = people.client("bob").post(NEW, fields(name="kept", variables="HOME"))
+    page = answer.content.decode()
+    assert answer.status_code == 400 and not Deployment.objects.exists()
+    assert 'aria-invalid="true" autofocus' in page and 'value="kept"' in page
+    assert 'id="more-options" open' in page and "NAME=value, one a line" in page
+
+
+def test_a_secret_is_made_in_the_form_and_never_sent_back(people):
+    bob, secret = people.client("bob"), {"secret-name": "data.token", "secret-value": VALUE}
+    stored = bob.post(NEW, fields() | secret | {"act": "secret"})
+    assert stored.context["asked"].secrets == ("data.token",) and not Deployment.objects.exists()
+    again = bob.post(NEW, fields() | secret)
+    assert again.status_code == 409 and b"a secret data.token already" in again.content
+    assert VALUE.encode() not in stored.content + again.content
+    assert bob.post(NEW, fields() | {"secret": "data.token"}).status_code == 302
+    assert "data_token=${secret:data.token}" in Deployment.objects.get().source
+
+
+def test_deploy_takes_a_secret_that_was_typed_but_not_stored(people):
+    bob, form = people.client("bob"), fields("postgresql")
+    secret = {"secret-name": "DB", "secret-value": VALUE}
+    assert bob.post(SUMMARY, form | secret).context["summary"].missing_secrets == ["POSTGRES_PASSWORD"]
+    assert not Secret.objects.exists()
+    assert bob.post(NEW, form | secret).status_code == 302
+    assert "POSTGRES_PASSWORD=${secret:DB}" in Deployment.objects.get().source
+
+
+def test_fields_and_text_turn_into_each_other(people):
+    bob = people.client("bob")
+    form = fields("jupyterlab", volume="mine", variables="A=1") | {"secret": "KEY", "size": "medium"}
+    text = bob.post(NEW, form | {"act": "text"}).context["source"]
+    back = bob.post(NEW, {"source": text, "act": "form"}).context["asked"]
+    assert (back.template.name, back.size, back.secrets) == ("jupyterlab", "medium", ("KEY",))
+    assert (back.mode, back.values["volume"], back.values["variables"]) == ("form", "mine", "A=1")
+    more = bob.post(NEW, {"source": f"{text}spread: true\n", "act": "form"})
+    assert more.context["apart"] and "spread" in more.context["source"]
+    assert not Deployment.objects.exists()
+
+
+def test_deploy_again_shows_the_fields_and_takes_their_name(people):
+    bob = people.client("bob")
+    bob.post(NEW, fields(name="first"))
+    again = bob.get(f"{NEW}?again={Deployment.objects.get().pk}").context["asked"]
+    assert (again.mode, again.values["name"]) == ("form", "first")
+    bob.post(NEW, fields(name="second") | {"running": "first"})
+    assert set(Deployment.objects.values_list("name", flat=True)) == {"first", "second"}
+
+
+def test_the_summary_names_machine_owner_and_price_and_holds_nothing(people):
+    Node.objects.update(price={"amount": "0", "currency": "EUR", "core": "0.10"})
+    answer = people.client("bob").post(SUMMARY, fields(cores="0.5", ram="0.25", disk="1"))
+    summary, (place,) = answer.context["summary"], answer.context["places"]
+    assert (summary.fit, summary.machines, summary.costs) == (Fit.NOW, [people.node.name], "0.05 EUR")
+    assert summary.owners == [(people.node.name, False)]
+    assert (place.fit, place.price) == (Fit.NOW, "0.05 EUR/h")
+    words = {offer.size.key: offer.words for offer in answer.context["sizes"]}
+    assert (words["small"], words["large"], words["gpu"]) == ("Fits 1 machine", *["Fits no machine"] * 2)
+    assert not (Deployment.objects.exists() or Bid.objects.exists() or Reservation.objects.exists())
+
+
+def test_the_machines_stay_on_offer_while_a_field_is_wrong(people):
+    answer = people.client("bob").post(SUMMARY, fields(image="", node=people.node.peer_id))
+    assert (answer.context["summary"].fit, answer.context["wrong"]) == (Fit.WRONG, "image")
+    assert [one.peer_id for one in answer.context["places"]] == [people.node.peer_id]
+
+
+def test_fields_of_a_template_that_is_gone_deploy_nothing(people):
+    answer = people.client("bob").post(NEW, fields() | {"template": "gone"}, follow=True)
+    assert b"no longer has the template" in answer.content and not Deployment.objects.exists()
+
+
+@pytest.mark.parametrize("template", ["jupyterlab", "minio", "ollama", "pytorch", "static-site", "vllm"])
+def test_a_template_shows_each_of_its_fields(people, template):
+    page = people.client("bob").get(f"{NEW}?template={template}").content.decode()
+    assert [name for name in begun(template).values if f'name="field-{name}"' not in page] == []
+
+
+def test_the_command_ends_only_after_the_whole_text():
+    first, *text, last = command_for("a: 1\r\nEND\r\n", ["--team", "my lab/x"]).split("\n")
+    assert shlex.split(first)[1:] == ["deploy", "-f", "-", "--team", "my lab/x", f"<<{last}"]
+    assert text == ["a: 1", "END"] and last not in text
+
+
+@given(st.lists(st.from_regex(r"\A(lab/x/)?[A-Za-z][\w.-]{0,8}\Z"), max_size=4))
+def test_chosen_secrets_are_told_from_other_variables(names):
+    others = "A=1\nB=x${secret:B}\nC=${secret:D}"
+    assert without_secrets(with_secrets(others, names)) == (others, tuple(names))
