@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -274,9 +275,14 @@ class DeploymentEventAdmin(ReadOnlyAdmin):
 class ExecSessionAdmin(ReadOnlyAdmin):
     """Commands that people ran inside allocations."""
 
-    list_display = ["created_at", "allocation", "owner", "command", "exit_code", "reason", "ended_at"]
+    list_display = ["created_at", "allocation", "owner", "command_line", "exit_code", "reason", "ended_at"]
     list_select_related = ["allocation", "owner"]
     search_fields = ["allocation__id", "owner__name"]
+
+    @admin.display(description="command")
+    def command_line(self, row: ExecSession) -> str:
+        """Return the command as people type it."""
+        return shlex.join(map(str, row.command or ()))
 
 
 @admin.register(WebAddress)

@@ -20,7 +20,7 @@ class Site(admin.AdminSite):
     """The admin site. Django loads this module before the models, so the methods import what needs them."""
 
     site_header = site_title = "dmsweb"
-    index_title = "Settings"
+    index_title = "Admin panel"
 
     def index(self, request: HttpRequest, extra_context: dict[str, Any] | None = None) -> TemplateResponse:
         """Show the machines with what they offer, what runs, and the way to everything else."""

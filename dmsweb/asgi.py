@@ -28,6 +28,7 @@ from dmsweb.origins import OwnPages  # noqa: E402
 from dmsweb.proxy.front import Services  # noqa: E402
 from dmsweb.request_threads import KeptThreads  # noqa: E402
 from dmsweb.setup.web import WebProcess  # noqa: E402
+from dmsweb.site.front import StoredAddress  # noqa: E402
 from dmsweb.sockets.urls import websocket_urlpatterns  # noqa: E402
 from dmsweb.warm import warm  # noqa: E402
 
@@ -40,5 +41,5 @@ site = ProtocolTypeRouter(
         "websocket": OwnPages(AuthMiddlewareStack(URLRouter(websocket_urlpatterns))),
     }
 )
-application = WebProcess(RequestHead(Services(site)))
+application = WebProcess(RequestHead(StoredAddress(Services(site))))
 warm()

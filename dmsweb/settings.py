@@ -185,16 +185,14 @@ SOCIALACCOUNT_PROVIDERS = {
         else [],
     }
 }
-# Without DMS_EMAIL_HOST no e-mail is sent or printed, because its links let people log in.
+# These win over the stored mail server. Without any, no e-mail is sent or printed: its links let people log in.
 EMAIL_HOST = env_text("DMS_EMAIL_HOST")
 EMAIL_PORT = env_int("DMS_EMAIL_PORT", 587)
 EMAIL_HOST_USER = env_text("DMS_EMAIL_USER")
 EMAIL_HOST_PASSWORD = env_text("DMS_EMAIL_PASSWORD")
 EMAIL_USE_TLS = env_bool("DMS_EMAIL_TLS", True)
 EMAIL_TIMEOUT = 10
-EMAIL_BACKEND = (
-    "django.core.mail.backends.smtp.EmailBackend" if EMAIL_HOST else "dmsweb.accounts.mail.Nowhere"
-)
+EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
 DEFAULT_FROM_EMAIL = env_text("DMS_EMAIL_FROM", f"dms@{_public.hostname or 'localhost'}")
 LOGIN_URL = "/login/"
 LOGIN_REDIRECT_URL = "/"

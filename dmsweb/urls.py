@@ -6,6 +6,7 @@ from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
 from dmsweb.api.monitoring import MetricsView, livez, readyz
+from dmsweb.site.views import first_run, site_settings
 from node.peers.views import landing
 
 # django-allauth uses this view, too, when somebody tries too often.
@@ -15,6 +16,8 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("livez", livez, name="livez"),
     path("readyz", readyz, name="readyz"),
     path("metrics", MetricsView.as_view(), name="metrics"),
+    path("settings/", site_settings, name="settings"),
+    path("welcome/", first_run, name="first-run"),
     path("admin/", admin.site.urls),
     path("api/", include("dmsweb.api.urls")),
     path("nodes/", include("node.urls")),

@@ -15,7 +15,6 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin
 from capabilities.audit.recorder import recording
 from capabilities.caller import identity_of
-from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import audit, is_root
 from node.allowance.rules import read
@@ -40,6 +39,7 @@ from node.models import (
     Reservation,
     SeenNonce,
     ShownToken,
+    SiteSettings,
     UsageSample,
     Volume,
 )
@@ -65,18 +65,59 @@ def invoke_told(request: HttpRequest, behavior: str, asked: dict[str, Any], what
         messages.error(request, f"{what}: {refusal.told}")
 
 
+class Lines(forms.JSONField):
+    """A list that people write with one item a line. JSON is accepted, too, because programs send it."""
+
+    def __init__(self, help_text: str) -> None:
+        super().__init__(required=False, help_text=help_text, widget=forms.Textarea({"rows": 4}))
+
+    def to_python(self, value: Any) -> Any:
+        """Return the document that the text means."""
+        if not isinstance(value, str) or value.lstrip().startswith(("[", "{")):
+            return super().to_python(value)
+        return self.of_lines([line.strip() for line in value.splitlines() if line.strip()])
+
+    def of_lines(self, lines: list[str]) -> Any:
+        """Return the document with these lines."""
+        return lines
+
+    def bound_data(self, data: Any, initial: Any) -> Any:
+        """Show a text that was sent as it was sent."""
+        return data
+
+    def prepare_value(self, value: Any) -> Any:
+        """Return the text of a document."""
+        if isinstance(value, dict):
+            value = [f"{name}: {part}" for name, part in value.items()]
+        return "\n".join(value) if isinstance(value, list) else value
+
+
+class NamedLines(Lines):
+    """An object that people write with one `name: value` a line."""
+
+    def of_lines(self, lines: list[str]) -> Any:
+        """Return the values by their names."""
+        if wrong := [line for line in lines if ":" not in line]:
+            raise forms.ValidationError(f"{wrong[0][:80]!r} has no name. Write it as in country: Germany.")
+        return {name.strip(): part.strip() for name, _, part in (line.partition(":") for line in lines)}
+
+
 class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
     """The fields that the owner sets. `allowances` lists those for everybody, in the form of release 0.1."""
 
-    allowances = forms.JSONField(
-        required=False,
-        help_text='Allowances for everybody, also on other sites, such as ["privileged"]. For people and teams, use '
-        f"{DMS} allow or the node's page.",
+    location = NamedLines("Write continent, country and city each on a line, as in country: Germany.")
+    allowances = Lines(
+        "Allowances for everybody, also on other sites, one a line, such as privileged. The machine's page has those "
+        "for people and teams."
     )
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.initial["allowances"] = self.instance.allowances
+
+    def clean_location(self) -> object:
+        """Return the location; an empty field removes it."""
+        return self.cleaned_data["location"] or {}
 
     def clean_allowances(self) -> list[str]:
         """Return the allowances. Raise ValidationError when they are not a list or one is unknown."""
@@ -85,7 +126,7 @@ class NodeForm(forms.ModelForm):  # type: ignore[type-arg]
             return present
         listed = self.cleaned_data["allowances"] or []
         if not isinstance(listed, list) or not all(isinstance(item, str) and item for item in listed):
-            raise forms.ValidationError('Enter a list of names, such as ["privileged"].')
+            raise forms.ValidationError("Write one name a line, such as privileged.")
         found = []
         for item in listed:
             allowance, reasons = (item, ()) if item in present else read(*item.split(" ", 1))
@@ -278,6 +319,13 @@ class LoggerSettingsAdmin(ReadOnlyAdmin):
     """Logging settings of the nodes; a behavior or `./dms logger` changes them. The key is never shown."""
 
     list_display = ["node", "level", "url", "elastic_enabled", "apm_url", "updated_at"]
+
+
+@admin.register(SiteSettings)
+class SiteSettingsAdmin(ReadOnlyAdmin):
+    """The stored settings, which the page Settings changes. Passwords are never shown."""
+
+    list_display = ["__str__", "address", "apps_domain", "mail_host", "login_issuer"]
 
 
 @admin.register(SeenNonce)

@@ -22,6 +22,7 @@ RULES: list[Rule] = [
     Stays(model="node.Node", why="one for each machine of the site"),
     Follows(model="node.Onboarding", why="one for each node", parent="node.Node"),
     Follows(model="node.LoggerSettings", why="one for each node", parent="node.Node"),
+    Stays(model="node.SiteSettings", why="one for the site"),
     Stays(model="node.NetworkHost", why="one for the site"),
     Stays(model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"),
     Stays(model="node.Allowance", why="one for each allowance and each holder, until somebody withdraws it"),

@@ -402,6 +402,8 @@ class Numbers(BidNumbers):
     expired_kept_s: float = 30 * 86_400.0  # for tokens and links, after they have expired
 
     # Log lines that are sent to another server: how many may wait, how many are sent at once, and the time for a try.
+    site_address_kept_s: float = 1.0  # how long a web process remembers the stored address and domain
+    settings_test_timeout_s: float = 5.0  # for each step of the test of the site's address
     logger_look_s: float = 5.0  # between two reads of the settings
     logger_queue_max: int = 10_000
     logger_batch_max: int = 1_000

@@ -5,7 +5,6 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Literal
 
-from django.conf import settings
 from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
@@ -24,6 +23,7 @@ from deployments.selectors import deployment_get
 from deployments.services.timeline import record
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.site.selectors import apps_domain
 
 
 class PortNamed(Message):
@@ -77,7 +77,7 @@ def deployment_open(call: Call, request: OpenRequest) -> OpenResponse:
     answer = open_ticket(call, allocation, request.port, "/ws/port/", name)
     if request.web:
         answer.web_name = address_of(allocation, request.port).name
-        answer.web_domain = settings.DMS_APPS_DOMAIN
+        answer.web_domain = apps_domain()
     return answer
 
 
@@ -160,6 +160,6 @@ def deployment_publish(call: Call, request: PublishRequest) -> PublishResponse:
         else "",
         path=path,
         web_name=address.name,
-        web_domain=settings.DMS_APPS_DOMAIN,
+        web_domain=apps_domain(),
         domain=address.domain or "",
     )

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 
-from django.conf import settings
 from django.db import IntegrityError, transaction
 from django.db.models import Exists, OuterRef, Q
 
@@ -31,6 +30,7 @@ from deployments.selectors import lacks_on
 from deployments.services.timeline import announce, record
 from deployments.sharing.teams import rights_changed
 from deployments.version.selectors import ensemble_in
+from node.site.selectors import apps_domain, own_hosts
 
 
 def publish(
@@ -160,8 +160,8 @@ def publications_end(deleted: Iterable[Deployment]) -> None:
 def domain_set(address: WebAddress, domain: str) -> None:
     """Give the address a host name of its own, or take it away; Refusal if the name is not free."""
     name = domain_named(domain) if domain else None
-    below = (f".{settings.DMS_APPS_DOMAIN}" if settings.DMS_APPS_DOMAIN else ".localhost", ".localhost")
-    if name is not None and (name in settings.ALLOWED_HOSTS or loopback(name) or f".{name}".endswith(below)):
+    below = (f".{apps_domain() or 'localhost'}", ".localhost")
+    if name is not None and (name in own_hosts() or loopback(name) or f".{name}".endswith(below)):
         raise Refusal(
             "domain_taken",
             f"{name} belongs to the site itself",

@@ -6,7 +6,6 @@ import secrets
 from contextlib import suppress
 from datetime import datetime, timedelta
 
-from django.conf import settings
 from django.db import IntegrityError, transaction
 from django.utils import timezone
 
@@ -19,6 +18,7 @@ from deployments.open.routes import named, service_of
 from deployments.open.rules import names_for, secret_digest
 from deployments.rules import states
 from deployments.selectors import LATEST, last_in_charge, serving
+from node.site.selectors import own_hosts
 
 
 def address_of(allocation: Allocation, port: int) -> WebAddress:
@@ -49,7 +49,7 @@ def address_of(allocation: Allocation, port: int) -> WebAddress:
 def _free_name(deployment: str, allocation: str, port: int) -> str:
     names = names_for(deployment, allocation, port)
     # A host of the site itself may be below the same domain.
-    taken = {host.partition(".")[0] for host in settings.ALLOWED_HOSTS}
+    taken = {host.partition(".")[0] for host in own_hosts()}
     taken |= set(WebAddress.objects.filter(name__in=names).values_list("name", flat=True))
     free = [name for name in names if name not in taken]
     return free[0] if free else f"{names[0]}-{secrets.token_hex(4)}"

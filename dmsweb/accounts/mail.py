@@ -1,4 +1,4 @@
-"""E-mail on a site without a mail server (`DMS_EMAIL_HOST`): mails are dropped.
+"""E-mail through the server that the site's settings name. Without one, mails are dropped.
 
 Their text is not logged either, because anybody could log in with the links in it.
 """
@@ -7,28 +7,58 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from urllib.parse import urlsplit
 
 from django.conf import settings
 from django.core.mail import EmailMessage
 from django.core.mail.backends.base import BaseEmailBackend
+from django.core.mail.backends.smtp import EmailBackend
+
+from dmsweb.site.values import Values
 
 logger = logging.getLogger(__name__)
-SILENT = ("dmsweb.accounts.mail.Nowhere", "django.core.mail.backends.console.EmailBackend")
+OWN = "dmsweb.accounts.mail.SiteMail"
+CONSOLE = "django.core.mail.backends.console.EmailBackend"
+# On this port, servers expect TLS from the first byte and know no STARTTLS.
+TLS_PORT = 465
 
 
 def mails() -> bool:
     """Say whether this site can send e-mail."""
-    return settings.EMAIL_BACKEND not in SILENT
+    return Values().has("mail_host") if settings.EMAIL_BACKEND == OWN else settings.EMAIL_BACKEND != CONSOLE
 
 
-class Nowhere(BaseEmailBackend):
-    """A mail backend that sends nothing. It logs the subject of each dropped mail, never its text."""
+def mail_sender(values: Values) -> str:
+    """Return the sender of the site's mail."""
+    return values.text("mail_from") or f"dms@{urlsplit(values.text('address')).hostname or 'localhost'}"
+
+
+def mail_server(values: Values) -> EmailBackend:
+    """Return the connection to the mail server; it is not open yet."""
+    port, encrypted = int(values["mail_port"]), bool(values["mail_tls"])
+    return EmailBackend(
+        host=values.text("mail_host"),
+        port=port,
+        username=values.text("mail_user"),
+        password=values.text("mail_password"),
+        use_tls=encrypted and port != TLS_PORT,
+        use_ssl=encrypted and port == TLS_PORT,
+    )
+
+
+class SiteMail(BaseEmailBackend):
+    """A mail backend that reads the settings for each mail, so that a change needs no restart."""
 
     def send_messages(self, email_messages: Sequence[EmailMessage]) -> int:
-        """Log the dropped mails; return 0, the number of sent mails."""
+        """Send the mails and return their number. Without a server, log the subject of each, never its text."""
+        values = Values()
+        if values.has("mail_host"):
+            server = mail_server(values)
+            server.fail_silently = self.fail_silently
+            return server.send_messages(email_messages)
         for letter in email_messages:
             logger.warning(
-                "an e-mail was not sent, because DMS_EMAIL_HOST is not set: %s",
+                "an e-mail was not sent, because Settings has no mail server and DMS_EMAIL_HOST is not set: %s",
                 " ".join(letter.subject.split()),
             )
         return 0

@@ -19,6 +19,7 @@ from capabilities.services import is_root
 from dmsweb.accounts.roles import roles
 from node.actors import invocation
 from node.pages.requests import demand, done_told, invoke, refusals_told
+from node.site.rules import only_here
 
 LIST = "/dms/user/list"
 ROLES = "/dms/role/list"
@@ -99,8 +100,10 @@ def people(request: HttpRequest) -> HttpResponse:
 
 
 def _people(request: HttpRequest, invited: str = "") -> HttpResponse:
+    link = request.build_absolute_uri(invited) if invited else ""
     context = {
-        "invited": request.build_absolute_uri(invited) if invited else "",
+        "invited": link,
+        "only_here": only_here([link]),
         "invitations": _listed(request, INVITATIONS, "Invitations"),
         "users": _listed(request, LIST, "Users"),
         "roles": [

@@ -75,6 +75,7 @@ TOPICS = (
         "Peers, invitations, and the work that this site runs for them or on them.",
         "peers peer-events outgoing invitations network-hosts shares jobs dms/node/peers dms/node/graph",
     ),
+    Topic("Settings", "The name, address, mail server and login provider of this site.", "dms/site"),
     Topic(
         "Monitoring",
         "The status, metrics and logging of this site.",

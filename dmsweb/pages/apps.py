@@ -10,9 +10,11 @@ class PagesConfig(AppConfig):
     label = "pages"
 
     def ready(self) -> None:
-        """Load the Celery application, so that every thread publishes through it, and register `sharing`."""
+        """Load the Celery application, so that every thread publishes through it. Register the rest of `dmsweb`."""
         import dmsweb.celery  # noqa: F401
         from dmsweb.setup.shared import sharing
+        from node.actors.registry import load_behaviors
         from node.outside import OUTSIDE
 
+        load_behaviors("dmsweb.site")
         OUTSIDE.shared = sharing

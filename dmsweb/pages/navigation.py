@@ -80,7 +80,13 @@ SECTIONS: Final = {
             ),
         ),
         Page("Activity", "audit", "activity", ROOT, "a"),
-        Page("Settings", "admin:index", "settings", STAFF),
+        Page(
+            "Settings",
+            "settings",
+            "settings",
+            "/dms/site/settings/get",
+            below=(Page("Admin panel", "admin:index", needs=STAFF),),
+        ),
     ),
 }
 

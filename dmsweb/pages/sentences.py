@@ -160,6 +160,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/organisation/remove": "remove the organisation {Name}",
     "/dms/role/remove": "remove the role {Name}",
     "/dms/role/set": "set what the role {Name} allows",
+    "/dms/site/settings/set": "change the settings of the site",
     "/dms/team/member": Either(
         "Role", "viewer", "make {User:person} [{Role}|viewer] in {Team:team}",
         "remove {User:person} from {Team:team}",

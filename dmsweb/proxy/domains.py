@@ -1,49 +1,56 @@
-"""The domains of services, remembered for some seconds, because every request asks for them."""
+"""The names of the site and the domains of services, remembered for a moment, because every request asks for them."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
+from collections.abc import Callable
+from typing import Generic, TypeVar
 
 from django.db import DatabaseError, close_old_connections
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.open.publishing import domains
-from dmsweb.proxy.rules.hosts import split
 from dmsweb.request_threads import in_request_thread
+from node.site.rules import Reach
+from node.site.selectors import site_reach
 
 logger = logging.getLogger(__name__)
+Known = TypeVar("Known")
 
 
-class Domains:
-    """The names of web addresses by domain, as this process knows them."""
+class Remembered(Generic[Known]):
+    """A value from the database as this process knows it. `last` stays while the database cannot be read."""
 
-    def __init__(self) -> None:
-        self._names: dict[str, str] = {}
+    def __init__(self, read: Callable[[], Known], first: Known, kept_s: float) -> None:
+        self.last = first
+        self._read, self._kept_s = read, kept_s
         self._until = 0.0
-        self._reading: asyncio.Future[dict[str, str]] | None = None
+        self._reading: asyncio.Future[Known] | None = None
 
-    async def name_at(self, host: str) -> str | None:
-        """Return the name of the web address to which a Host header belongs, None if it is of no service."""
+    async def fresh(self) -> Known:
+        """Return the value, and read it first if it is old. Requests that come meanwhile wait for the same read."""
         if self._until < time.monotonic():
             if self._reading is None:
-                self._reading = asyncio.ensure_future(in_request_thread(_read))
+                self._reading = asyncio.ensure_future(in_request_thread(self._connected))
             try:
-                self._names = await asyncio.shield(self._reading)
+                self.last = await asyncio.shield(self._reading)
             except DatabaseError as fault:
-                logger.warning("the domains of services: %s", fault)
+                logger.warning("the names of the site and its services: %s", fault)
             self._reading = None
-            self._until = time.monotonic() + NUMBERS.visit_recheck_s
-        return self._names.get(split(host)[0])
+            self._until = time.monotonic() + self._kept_s
+        return self.last
 
-
-def _read() -> dict[str, str]:
-    close_old_connections()
-    try:
-        return domains()
-    finally:
+    def _connected(self) -> Known:
         close_old_connections()
+        try:
+            return self._read()
+        finally:
+            close_old_connections()
 
 
-DOMAINS = Domains()
+# The names of web addresses by domain.
+DOMAINS: Remembered[dict[str, str]] = Remembered(domains, {}, NUMBERS.visit_recheck_s)
+# `dmsweb.site.front` renews this for each request that needs it.
+REACH = Remembered(site_reach, Reach(), NUMBERS.site_address_kept_s)

@@ -26,7 +26,7 @@ from deployments.open.services import CONNECTIONS
 from deployments.open.visits import visit_enter
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
-from dmsweb.proxy.domains import DOMAINS
+from dmsweb.proxy.domains import DOMAINS, REACH
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
 from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
 from dmsweb.proxy.rules import calls
@@ -80,11 +80,15 @@ class Services:
         await Request(name, host, scope, receive, send).answer()
 
 
+def _domain() -> str:
+    return str(settings.DMS_APPS_DOMAIN or REACH.last.domain)
+
+
 async def _name_at(host: str) -> str | None:
     """Return the name of the web address that has this host; None for any other host."""
-    name = service_named(host, settings.DMS_APPS_DOMAIN, settings.ALLOWED_HOSTS)
+    name = service_named(host, _domain(), settings.ALLOWED_HOSTS)
     if name is None and split(host)[0] not in settings.ALLOWED_HOSTS:
-        return await DOMAINS.name_at(host)
+        return (await DOMAINS.fresh()).get(split(host)[0])
     return name
 
 
@@ -223,7 +227,7 @@ class Request:
             await self._refuse(401, "not_entered", text)
             return
         asked = {"path": self._path()}
-        if service_named(self.host, settings.DMS_APPS_DOMAIN, ()) is None:
+        if service_named(self.host, _domain(), ()) is None:
             asked["host"] = self.host  # a domain of its own, to which the site leads back
         await self._redirect(f"{self._site()}/open/{self.name}/?{urlencode(asked)}")
 
@@ -232,7 +236,7 @@ class Request:
         name, port = split(self.host)
         if name.endswith(f".{LOCAL}"):
             return f"{self.scheme}://127.0.0.1{port}"
-        return settings.DMS_PUBLIC_URL or f"{self.scheme}://{settings.DMS_APPS_DOMAIN}{port}"
+        return settings.DMS_PUBLIC_URL or REACH.last.address or f"{self.scheme}://{_domain()}{port}"
 
     def _path(self) -> str:
         return target_of(self.scope).decode("latin-1")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from urllib.parse import urlencode
 
-from django.conf import settings
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
 from django.db.models import Q
@@ -29,6 +28,7 @@ from dmsweb.proxy.front import ENTER
 from dmsweb.proxy.rules.hosts import LOCAL, service_host, service_named, split
 from node.actors.invocation import may
 from node.pages.requests import invoke
+from node.site.selectors import apps_domain, own_hosts
 
 
 @require_safe
@@ -76,7 +76,7 @@ def publish_port(request: HttpRequest, pk: str, allocation: str, port: int) -> H
             refused = refusal
     address = address_of(found, port)
     _, at_port = split(request.get_host())
-    host = service_host(request.get_host(), address.name, settings.DMS_APPS_DOMAIN)
+    host = service_host(request.get_host(), address.name, apps_domain())
     shown = f"{address.domain}{at_port}" if address.domain else host
     context = {
         "allocation": found,
@@ -99,7 +99,7 @@ def tls_allowed(request: HttpRequest) -> HttpResponse:
     """Tell the proxy on this machine whether a host name is of a service, so that it may get a certificate for it."""
     name = request.GET.get("domain", "")
     direct = loopback(str(request.META.get("REMOTE_ADDR", ""))) and "HTTP_X_FORWARDED_FOR" not in request.META
-    label = service_named(name, settings.DMS_APPS_DOMAIN, settings.ALLOWED_HOSTS)
+    label = service_named(name, apps_domain(), own_hosts())
     known = Q(domain=split(name)[0]) | Q(name=label or "")
     if not direct or not WebAddress.objects.filter(known).exists():
         return HttpResponse("no service has this name\n", status=404, content_type="text/plain")
@@ -131,7 +131,7 @@ def _enter(
         {"EnsembleID": allocation.deployment_id, "AllocationName": service_of(allocation), "Port": port},
     )
     address = address or address_of(allocation, port)
-    host = host or service_host(request.get_host(), address.name, settings.DMS_APPS_DOMAIN)
+    host = host or service_host(request.get_host(), address.name, apps_domain())
     if host is None and address.domain:
         host = f"{address.domain}{split(request.get_host())[1]}"
     if host is None:

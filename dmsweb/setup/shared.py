@@ -7,8 +7,9 @@ from typing import Any
 from django.conf import settings
 
 from dmsweb.env import env_text
-from dmsweb.launch.shared import Shared, loopback
+from dmsweb.launch.shared import Shared
 from node.peers.services.peers import own_addresses
+from node.site.rules import invitation_warnings
 
 
 def sharing() -> dict[str, Any]:
@@ -23,10 +24,7 @@ def sharing() -> dict[str, Any]:
         "that other machines can reach"
         for name in own
     ]
-    if all(loopback(address) for address in own_addresses()):
-        warnings.append(
-            "the site's own address is a loopback address, too: set DMS_ADVERTISE, and --bind or a proxy"
-        )
+    warnings += invitation_warnings(own_addresses())
     return {
         "database_url": given.database_url,
         "redis_url": given.redis_url,

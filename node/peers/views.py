@@ -27,6 +27,7 @@ from node.peers.selectors import topology
 from node.peers.selectors.messages import ROWS, messages_listing
 from node.peers.selectors.peers import ALL_STATES, listing, rows_of
 from node.peers.selectors.sightings import look
+from node.peers.services.peers import own_addresses
 from node.selectors import (
     SEES_PEERS,
     invitations_visible_to,
@@ -35,6 +36,7 @@ from node.selectors import (
     peer_events_visible_to,
     peers_visible_to,
 )
+from node.site.rules import only_here
 
 INVITE, PREVIEW, JOIN = "/dms/node/peers/invite", "/dms/node/peers/join/preview", "/dms/node/peers/join"
 END, INVITE_END, PING = "/dms/node/peers/end", "/dms/node/peers/invite/end", "/dms/node/peers/ping"
@@ -84,7 +86,8 @@ def peer_invite(request: HttpRequest) -> HttpResponse:
     payload: dict[str, Any] = {"Can": pool + asked.getlist("can"), "Want": pool + asked.getlist("want")}
     try:
         payload |= {"Note": asked.get("note", ""), "Days": float(asked.get("days") or 7)}
-        return _page(request, made=invoke(request, INVITE, payload), made_for=asked.get("note", ""))
+        made = invoke(request, INVITE, payload)
+        return _page(request, made=made, made_for=asked.get("note", ""), only_here=only_here(own_addresses()))
     except ValueError:
         return _page(request, 422, invite_refusal=Refusal("invalid_request", "days is not a number"))
     except Refusal as refusal:

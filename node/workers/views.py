@@ -17,7 +17,9 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import is_root
 from node.machine.rules.hardware import HardwareFacts
 from node.pages.requests import invoke
+from node.peers.services.peers import own_addresses
 from node.selectors import nodes_visible_to
+from node.site.rules import invitation_warnings, only_here
 from node.workers.selectors import away_since, node_state
 
 INVITE = "/dms/node/workers/invite"
@@ -62,6 +64,9 @@ def node_invite(request: HttpRequest) -> HttpResponse:
         return _page(request)
     name = request.POST.get("node", "").strip()
     try:
-        return _page(request, made=invoke(request, INVITE, {"Node": name}), made_for=name)
+        made, addresses = invoke(request, INVITE, {"Node": name}), own_addresses()
+        # The page has its own words for this warning, with a link.
+        made["Warnings"] = [text for text in made["Warnings"] if text not in invitation_warnings(addresses)]
+        return _page(request, made=made, made_for=name, only_here=only_here(addresses))
     except Refusal as refusal:
         return _page(request, refusal.status, invite_refusal=refusal, made_for=name)

@@ -24,6 +24,8 @@ nodes:
 def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
     page = window.open("/")
     page.get_by_role("link", name="Settings").click()
+    page.get_by_role("link", name="Admin panel").click()
+    page.wait_for_url("**/admin/")
     visited: list[str] = []
     page.on("framenavigated", lambda frame: visited.append(frame.url))
     page.get_by_role("button", name=re.compile("^Offboard ")).click()

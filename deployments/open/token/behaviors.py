@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from django.conf import settings
 from pydantic import Field
 
 from capabilities.rules.product import DMS
@@ -18,6 +17,7 @@ from deployments.selectors import deployment_get
 from deployments.sharing.checks import capability_refused
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
+from node.site.selectors import apps_domain
 
 
 class ServiceTokenNewRequest(PortNamed):
@@ -85,7 +85,7 @@ def service_token_new(call: Call, request: ServiceTokenNewRequest) -> ServiceTok
         token=text,
         header=TOKEN_HEADER,
         web_name=address.name,
-        web_domain=settings.DMS_APPS_DOMAIN,
+        web_domain=apps_domain(),
     )
 
 

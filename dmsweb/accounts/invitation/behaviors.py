@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from django.conf import settings
 from pydantic import Field
 
 from capabilities.rules.product import DMS
@@ -11,6 +10,7 @@ from dmsweb.accounts.invitation import services as invitations
 from dmsweb.accounts.models import PersonInvitation
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Empty, Message
+from node.site.selectors import site_address
 
 
 class InviteRequest(Message):
@@ -40,7 +40,7 @@ class InvitationEntry(Message):
 class InviteResponse(InvitationEntry):
     """The invitation with its link, which only this answer shows.
 
-    Without DMS_PUBLIC_URL the link is a path of this site.
+    If the site has no address, the link is a path of this site.
     """
 
     link: str = Field(alias="Link")
@@ -82,7 +82,7 @@ def user_invite(call: Call, request: InviteRequest) -> InviteResponse:
     row, path = invitations.invite(
         by=call.invoker, role=request.role, days=request.days, name=request.name, team=request.team
     )
-    return InviteResponse.model_validate(_entry(row) | {"Link": f"{settings.DMS_PUBLIC_URL}{path}"})
+    return InviteResponse.model_validate(_entry(row) | {"Link": f"{site_address()}{path}"})
 
 
 @behavior("/dms/user/invitation/list", request=Empty, response=InvitationListResponse)

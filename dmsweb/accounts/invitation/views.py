@@ -5,7 +5,6 @@ from __future__ import annotations
 from http import HTTPStatus
 
 from allauth.core.ratelimit import consume
-from django.conf import settings
 from django.contrib.auth import login
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
@@ -17,6 +16,7 @@ from capabilities.people.rules import description_of
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_accept, invitation_find
 from dmsweb.accounts.login.views import BACKEND, remember_login, too_many
+from dmsweb.accounts.openid.provider import provider_name
 
 
 @never_cache
@@ -49,6 +49,6 @@ def invited(request: HttpRequest, secret: str) -> HttpResponse:
         "about": description_of(row.role.name, row.role.title),
         "refusal": refusal,
         "name": request.POST.get("name", row.name),
-        "provider": settings.OIDC_NAME,
+        "provider": provider_name(),
     }
     return render(request, "pages/invited.html", context, status=refusal.status if refusal else 200)

@@ -11,6 +11,7 @@ from allauth.core import context
 from allauth.core.exceptions import ImmediateHttpResponse
 from allauth.mfa.adapter import DefaultMFAAdapter
 from allauth.socialaccount.adapter import DefaultSocialAccountAdapter
+from allauth.socialaccount.models import SocialApp
 from allauth.socialaccount.providers.openid_connect.provider import OpenIDConnectProvider
 from django.contrib.messages import WARNING
 from django.db import transaction
@@ -23,10 +24,12 @@ from capabilities.caller import address_of
 from capabilities.key import custody
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.invitation.services import SESSION_KEY, invitation_known, invitation_spend
-from dmsweb.accounts.mail import mails
+from dmsweb.accounts.mail import mail_sender, mails
 from dmsweb.accounts.models import User
 from dmsweb.accounts.openid.adapter import CheckedProvider, provider_failed
+from dmsweb.accounts.openid.provider import stored_app
 from dmsweb.origins import origin_of, own_origins
+from dmsweb.site.values import Values
 
 LETTER_SENT = "account/messages/email_confirmation_sent.txt"
 NO_LETTER = "This site sends no e-mail. It saved the address, but cannot verify it."
@@ -45,6 +48,10 @@ class AccountAdapter(DefaultAccountAdapter):  # type: ignore[misc]
     def get_client_ip(self, request: HttpRequest) -> str:
         """Return the client's address as the audit log has it."""
         return address_of(request) or UNKNOWN_ADDRESS
+
+    def get_from_email(self) -> str:
+        """Return the sender that the site's settings name."""
+        return mail_sender(Values())
 
     def pre_authenticate(self, request: HttpRequest, **credentials: Any) -> None:
         """Count the attempt for its account. The library counts for each Host header, whose port the client chooses."""
@@ -108,6 +115,16 @@ class SocialAdapter(DefaultSocialAccountAdapter):  # type: ignore[misc]
 
     They log in existing accounts; new people need an open invitation in the same browser.
     """
+
+    def list_apps(
+        self, request: HttpRequest, provider: str | None = None, client_id: str | None = None
+    ) -> list[SocialApp]:
+        """Return the providers that match, with the one that the site has stored."""
+        found: list[SocialApp] = super().list_apps(request, provider, client_id)
+        app = stored_app()
+        if app and provider in (None, app.provider, app.provider_id) and client_id in (None, app.client_id):
+            found.append(app)
+        return found
 
     def get_provider(self, request: HttpRequest, provider: str, client_id: str | None = None) -> Any:
         """Return the provider with this site's stricter checks."""

@@ -9,7 +9,6 @@ from allauth.account.views import LoginView, PasswordResetDoneView, PasswordRese
 from allauth.mfa.models import Authenticator
 from allauth.usersessions.models import UserSession
 from allauth.usersessions.views import ListUserSessionsView
-from django.conf import settings
 from django.contrib import messages
 from django.contrib.auth import login
 from django.contrib.auth.decorators import login_required
@@ -20,6 +19,7 @@ from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.mail import mails
+from dmsweb.accounts.openid.provider import provider_name
 from dmsweb.accounts.services import login_link_use
 
 LIMITED_WAIT_S = 60  # the limits of login attempts count by the minute
@@ -44,7 +44,7 @@ class Login(LoginView):  # type: ignore[misc]
     def get_context_data(self, **kwargs: Any) -> dict[str, Any]:
         """Add the name of the identity provider, if there is one."""
         context: dict[str, Any] = super().get_context_data(**kwargs)
-        return context | {"provider": settings.OIDC_NAME}
+        return context | {"provider": provider_name()}
 
 
 def too_many(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
@@ -90,7 +90,7 @@ def security(request: HttpRequest) -> HttpResponse:
         "totp": Authenticator.Type.TOTP in held,
         "keys": held.count(Authenticator.Type.WEBAUTHN),
         "codes": Authenticator.Type.RECOVERY_CODES in held,
-        "provider": settings.OIDC_NAME,
+        "provider": provider_name(),
         "email": getattr(request.user, "email", ""),
         "mails": mails(),
     }

@@ -8,7 +8,6 @@ from typing import Any
 
 from allauth.account.signals import user_logged_in
 from allauth.usersessions.models import UserSession
-from django.conf import settings
 from django.db import transaction
 from django.dispatch import receiver
 from django.http import HttpRequest
@@ -22,11 +21,11 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import audit, identity_for_user
 from dmsweb.accounts.live import identity_changed
 from dmsweb.accounts.models import User
+from dmsweb.accounts.openid.provider import PROVIDER, provider_groups
 from dmsweb.accounts.openid.rules.groups import EVERYBODY, for_everybody, groups_in, role_for, teams_for
 from dmsweb.accounts.roles import role_assign, role_get, role_of
 
 logger = logging.getLogger(__name__)
-PROVIDER = "oidc"
 GROUPS = "/dms/me/provider/groups"
 ENDED = "/dms/me/provider/logout"
 
@@ -37,8 +36,9 @@ def provider_logged_in(request: HttpRequest, user: User, sociallogin: Any = None
     if sociallogin is None or sociallogin.account.provider != PROVIDER:
         return
     told = sociallogin.account.extra_data
-    if settings.OIDC_GROUPS:
-        groups = groups_in(told, settings.OIDC_GROUPS_CLAIM, omits_empty=settings.OIDC_OMITS_EMPTY_GROUPS)
+    meant = provider_groups()
+    if meant.rules:
+        groups = groups_in(told, meant.claim, omits_empty=meant.omits_empty)
         groups_apply(user, groups, address_of(request))
     # The login ends after this time, because not every provider announces that it has locked somebody out.
     request.session.set_expiry(timezone.now() + timedelta(seconds=NUMBERS.oidc_login_max_s))
@@ -52,13 +52,14 @@ def groups_apply(user: User, groups: frozenset[str] | None, address: str) -> Non
 
     If the groups are unknown (None), the person loses nothing.
     """
-    identity, rules = identity_for_user(user), settings.OIDC_GROUPS
+    identity, meant = identity_for_user(user), provider_groups()
+    rules = meant.rules
     if groups is None:
         if any(rule.group != EVERYBODY for rule in rules):
             text = (
                 "the identity provider sent no list of groups in the claim %s: %s keeps their role and teams"
             )
-            logger.warning(text, settings.OIDC_GROUPS_CLAIM, user)
+            logger.warning(text, meant.claim, user)
         places = TeamMembership.objects.filter(identity=identity).select_related("team__organisation")
         rules = tuple(for_everybody(rules, role_of(identity), {str(place.team) for place in places}))
         groups = frozenset()

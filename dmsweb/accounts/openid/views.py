@@ -10,7 +10,6 @@ from allauth.core.ratelimit import consume
 from allauth.socialaccount.models import SocialApp
 from allauth.socialaccount.providers.oauth2.client import OAuth2Error
 from allauth.socialaccount.providers.oauth2.views import OAuth2CallbackView, OAuth2LoginView
-from django.conf import settings
 from django.http import Http404, HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.cache import never_cache
@@ -19,6 +18,7 @@ from requests import RequestException
 
 from dmsweb.accounts.login.views import too_many
 from dmsweb.accounts.openid.adapter import CheckedAdapter, provider_failed
+from dmsweb.accounts.openid.provider import provider_name
 
 View = Callable[[HttpRequest], HttpResponse]
 
@@ -35,7 +35,7 @@ def provider_login(request: HttpRequest, provider_id: str) -> HttpResponse:
         return answer
     # The security policy allows forms to submit to this site only, and browsers apply it to redirects after a form. The
     # provider may redirect to addresses that nobody knows in advance. So this page leaves the form and continues.
-    return render(request, "pages/provider_leaving.html", {"target": target, "provider": settings.OIDC_NAME})
+    return render(request, "pages/provider_leaving.html", {"target": target, "provider": provider_name()})
 
 
 @never_cache
@@ -55,4 +55,4 @@ def _spoken(view: View, request: HttpRequest) -> HttpResponse:
         answer: HttpResponse = early.response
         return answer
     except (RequestException, OAuth2Error) as error:
-        return provider_failed(request, settings.OIDC_NAME, exception=error)
+        return provider_failed(request, provider_name(), exception=error)

@@ -105,6 +105,8 @@ def role_(session: Session, name: str, role: str) -> None:
 @click.option("--team", default="", metavar="ORG/TEAM", help="Team that the person joins, too.")
 def invite(session: Session, role: str, name: str, days: float | None, team: str) -> None:
     """Invoke /dms/user/invite."""
+    from node.site.rules import invitation_warnings
+
     payload = {"Role": role, "Name": name, "Team": team} | ({} if days is None else {"Days": days})
     answer = ask(session, "/dms/user/invite", payload)
     link = answer["Link"]
@@ -112,6 +114,8 @@ def invite(session: Session, role: str, name: str, days: float | None, team: str
         link = f"{session.url.rstrip('/')}{link}" if session.url else _link(session, link)
     shown = {"link": link, "role": answer["Role"], "expires_at": answer["ExpiresAt"], "id": answer["ID"]}
     session.show(shown, lambda out: out.line(link))
+    for text in invitation_warnings([link]):
+        session.output.log(f"note: {text}")
 
 
 @verb(

@@ -237,6 +237,8 @@ def _invited(out: Output, answer: Mapping[str, Any]) -> None:
     )
     out.log(f"  {DMS} join LINK")
     _both(out, "the other site", "this site", answer)
+    for text in answer.get("Warnings", ()):
+        out.log(f"note: {text}")
 
 
 def _both(out: Output, they: str, we: str, answer: Mapping[str, Any]) -> None:

@@ -19,8 +19,9 @@ from node.peers.rules import invitations
 from node.peers.rules.addresses import clock_words
 from node.peers.rules.invitations import Link
 from node.peers.services import invitations as joining
-from node.peers.services.peers import own_record
+from node.peers.services.peers import own_addresses, own_record
 from node.selectors import invitations_visible_to, peers_visible_to
+from node.site.rules import invitation_warnings
 
 
 class Given(BaseModel):
@@ -71,6 +72,9 @@ class InviteResponse(Message):
     until: str = Field(alias="Until", description="When the agreement ends.")
     they: list[Given] = Field(alias="They", description="The rights of the other site here.")
     we: list[Given] = Field(alias="We", description="The rights of this site there.")
+    warnings: list[str] | None = Field(
+        None, alias="Warnings", description="Reasons that may keep the other site from joining."
+    )
 
 
 class InviteEndRequest(Message):
@@ -161,6 +165,7 @@ def peers_invite(call: Call, request: InviteRequest) -> InviteResponse:
         link=link.text(),
         expires_at=row.expires_at.isoformat(),
         until=row.member_until.isoformat(),
+        warnings=invitation_warnings(own_addresses()) or None,
         they=given(link.offers),
         we=given(link.asks),
     )

@@ -28,12 +28,13 @@ from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.selectors.names import identity_rename
 from node.peers.services.host import own_multiaddrs
 from node.selectors import local_node
+from node.site.selectors import site_address
 
 SEEN_EVERY = timedelta(seconds=NUMBERS.peer_seen_every_s)
 
 
 def own_addresses() -> list[str]:
-    """Return this site's addresses: DMS_ADVERTISE, else DMS_PUBLIC_URL, else the address at which it listens.
+    """Return this site's addresses: DMS_ADVERTISE, else that of its settings, else the address at which it listens.
 
     The addresses of its libp2p host follow. With DMS_ADVERTISE=none they are the only ones.
     """
@@ -41,12 +42,12 @@ def own_addresses() -> list[str]:
 
 
 def told_addresses() -> list[str]:
-    """Return this site's addresses without those of its libp2p host, which are in the database."""
+    """Return this site's addresses without those of its libp2p host."""
     said = [part.strip() for part in os.environ.get("DMS_ADVERTISE", "").split(",") if part.strip()]
     if said == ["none"]:
         return []
-    if not said and settings.DMS_PUBLIC_URL:
-        said = [settings.DMS_PUBLIC_URL]
+    if not said and (address := site_address()):
+        said = [address]
     if not said:
         said = OUTSIDE.site_urls()[:1]
     return [place_check(address) for address in said]
@@ -60,7 +61,7 @@ def invited_to() -> list[str]:
             "no_address",
             "this site does not know where it can be reached",
             status=409,
-            hint="set DMS_ADVERTISE or DMS_PUBLIC_URL to its address",
+            hint="give it an address on the page Settings, or in DMS_ADVERTISE or DMS_PUBLIC_URL",
         )
     return addresses
 

@@ -44,6 +44,7 @@ A: /dms/node/workers/end /dms/node/workers/redeem /dms/organisation/new
 A: /dms/role/list /dms/role/remove /dms/role/set /dms/user/add /dms/user/disable /dms/user/enable
 A: /dms/user/invitation/list /dms/user/invitation/revoke /dms/user/invite /dms/user/list /dms/user/role
 A: /dms/user/machine
+A: /dms/site/settings/get /dms/site/settings/set
 A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
 D: /dms/node/container/stop /dms/node/deployment/delete /dms/node/deployment/new /dms/node/deployment/plan
@@ -187,6 +188,7 @@ OP: POST:api/v1/nodes/(?P<pk>[/.]+)/benchmark/
 A: api/v1/people/ POST:api/v1/people/ api/v1/people/(?P<name>[/]+)/ PATCH:api/v1/people/(?P<name>[/]+)/
 A: POST:api/v1/people/(?P<name>[/]+)/disable/ POST:api/v1/people/(?P<name>[/]+)/enable/
 A: peers/join/ people/
+A: settings/ POST:settings/ welcome/ POST:welcome/
 NOBODY: account/connections/login/error/ account/connections/signup/
 EVERYBODY: POST:account/email/confirm/ POST:account/email/confirm/(?P<key>[-:\w]+)/
 EVERYBODY: POST:account/oidc/<str:provider_id>/logout/

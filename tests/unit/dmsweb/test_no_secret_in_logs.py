@@ -102,7 +102,7 @@ def test_a_long_line_costs_little() -> None:
 
 @ROWS
 def test_a_reset_without_mail_leaves_no_link_anywhere(people, settings, caplog, capfd) -> None:
-    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.Nowhere"
+    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
     people.bob.email = "bob@example.org"
     people.bob.save()
     page = Client().post("/account/password/reset/", {"email": "bob@example.org"}, follow=True)
@@ -116,7 +116,7 @@ def test_a_reset_without_mail_leaves_no_link_anywhere(people, settings, caplog, 
 
 @ROWS
 def test_an_address_that_no_letter_can_confirm_is_not_said_to_get_one(people, settings) -> None:
-    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.Nowhere"
+    settings.EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
     client = Client()
     client.post(login_link_create(people.bob))
     client.post("/account/email/", {"email": "bob@example.org", "action_add": ""})

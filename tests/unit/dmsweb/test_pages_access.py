@@ -67,9 +67,10 @@ def test_a_stranger_sees_nothing_in_lists(people):
 
 
 def test_navigation_holds_only_what_may_be_opened(people):
-    assert b'href="/admin/"' not in people.client("bob").get("/").content
+    assert b'href="/settings/"' not in people.client("bob").get("/").content
     assert b'href="/audit/"' not in people.client("bob").get("/").content
-    assert b'href="/admin/"' in people.client("alice").get("/").content
+    assert b'href="/settings/"' in people.client("alice").get("/").content
+    assert b'href="/admin/"' in people.client("alice").get("/settings/").content
     assert b'href="/audit/"' in people.client("alice").get("/").content
 
 

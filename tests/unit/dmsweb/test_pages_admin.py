@@ -201,3 +201,39 @@ def test_the_heading_of_a_token_with_many_paths_is_short(people):
     page = people.client("alice").get(reverse("admin:capabilities_token_change", args=[token.pk])).text
     (heading,) = re.findall(r"<h1[^>]*>(.*?)</h1>", page)
     assert len(heading) <= 100 < len(str(token))
+
+
+def test_the_first_page_counts_the_rows_of_each_table(people):
+    for _ in range(2):
+        people.deploy("bob")
+    page = people.client("alice").get("/admin/").text
+    counts = dict(re.findall(r'<li><a href="([^"]+)">[^<]+</a> <span[^>]*>([^<]*)<', page))
+    assert len(counts) == len(admin.site._registry)
+    assert (counts["/admin/deployments/deployment/"], counts["/admin/accounts/user/"]) == ("2", "3")
+
+
+def test_documents_are_shown_as_lists_and_not_as_json(people):
+    deployment, client = people.deploy("bob"), people.client("alice")
+    for name, row in (("deployments_deployment", deployment), ("node_node", people.node)):
+        page = client.get(reverse(f"admin:{name}_change", args=[row.pk])).text
+        assert '<dl class="outline">' in page
+        assert not re.search(r"[{\[]&quot;|>(\{\}|\[\]|null)<", page)
+    listed = {
+        f"{model.__name__}.{field.name}"
+        for model, shown in admin.site._registry.items()
+        for field in model._meta.fields
+        if field.get_internal_type() == "JSONField" and field.name in shown.list_display
+    }
+    assert listed == set()
+
+
+def test_location_and_allowances_are_written_as_lines(people):
+    client, path = people.client("alice"), reverse("admin:node_node_change", args=[people.node.pk])
+    assert "has no name" in client.post(path, {"location": "Bern"}).text
+    client.post(path, {"location": "country: CH\r\ncity: Bern", "allowances": "devices\r\nprivileged"})
+    node = Node.objects.get()
+    assert (sorted(node.allowances), node.location) == (
+        ["devices", "privileged"],
+        {"country": "CH", "city": "Bern"},
+    )
+    assert "city: Bern" in client.get(path).text

@@ -360,7 +360,7 @@ def test_a_placement_makes_few_queries(django_assert_max_num_queries: Any) -> No
     node = world.make_node()
     deployment = world.submit(node, world.make_owner(), world.ensemble({"one": world.allocation("service")}))
     # Building queries is most of what a site does for a deployment, and decides how many it starts in a second.
-    with django_assert_max_num_queries(47):
+    with django_assert_max_num_queries(48):
         assert deployment_advance(deployment.pk) == states.PROVISIONING
     row = deployment.allocations.get()
     assert row.execution_id and world.started(row)

@@ -1,0 +1,53 @@
+"""The site's identity provider: that of the environment, or else the stored one."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from allauth.socialaccount.models import SocialApp
+from django.conf import settings
+
+from dmsweb.accounts.openid.rules.groups import GroupRule, group_rules
+from dmsweb.site.values import Values, from_environment
+
+PROVIDER = "oidc"
+
+
+@dataclass(frozen=True, slots=True)
+class Groups:
+    """The `rules` for the provider's groups, the `claim` that has them, and whether it omits an empty list."""
+
+    rules: tuple[GroupRule, ...]
+    claim: str
+    omits_empty: bool
+
+
+def provider_name() -> str:
+    """Return the provider's name for the login page; empty if the site has none."""
+    if settings.OIDC_NAME:
+        return str(settings.OIDC_NAME)
+    values = Values()
+    return values.text("login_name") if values.has("login_issuer") else ""
+
+
+def provider_groups() -> Groups:
+    """Return what the provider's groups mean at this site."""
+    if settings.OIDC_NAME:
+        return Groups(settings.OIDC_GROUPS, settings.OIDC_GROUPS_CLAIM, settings.OIDC_OMITS_EMPTY_GROUPS)
+    values = Values()
+    rules = group_rules(values.text("login_groups"))
+    return Groups(rules, values.text("login_groups_claim"), bool(values["login_omits_empty_groups"]))
+
+
+def stored_app() -> SocialApp | None:
+    """Return the stored provider as django-allauth describes one. That library finds the environment's by itself."""
+    if from_environment("login_issuer") or not (values := Values()).has("login_issuer"):
+        return None
+    return SocialApp(
+        provider="openid_connect",
+        provider_id=PROVIDER,
+        name=values.text("login_name"),
+        client_id=values.text("login_client_id"),
+        secret=values.text("login_client_secret"),
+        settings={"server_url": values.text("login_issuer"), "scope": values.text("login_scope").split()},
+    )

@@ -1,0 +1,48 @@
+"""Tags of the admin panel: the number of rows in a table, and documents as lists that people can read."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from django import template
+from django.contrib import admin
+from django.contrib.admin.helpers import AdminReadonlyField
+from django.db import DEFAULT_DB_ALIAS, models
+from django.http import HttpRequest
+from django.utils.html import format_html, format_html_join
+from django.utils.safestring import SafeString
+
+register = template.Library()
+NOTHING = "–"
+
+
+@register.simple_tag
+def rows_in(request: HttpRequest, listed: Mapping[str, Any]) -> str:
+    """Return the number of rows for an entry of `app_list`. Nonces last minutes in a database of their own."""
+    rows = admin.site.get_model_admin(listed["model"]).get_queryset(request)
+    return f"{rows.count():,}" if rows.db == DEFAULT_DB_ALIAS else ""
+
+
+@register.filter
+def readable(shown: AdminReadonlyField) -> str:
+    """Draw a read-only field. A document becomes nested lists instead of JSON."""
+    row, field = shown.form.instance, shown.field["name"]
+    if any(one.name == field and isinstance(one, models.JSONField) for one in row._meta.fields):
+        return outline(getattr(row, field))
+    return shown.contents()
+
+
+def outline(value: Any) -> SafeString:
+    """Draw a JSON value: an object as names with their values, and an array as a list."""
+    if value in (None, "", [], {}):
+        return format_html("{}", NOTHING)
+    if isinstance(value, Mapping):
+        pairs = ((name, outline(inner)) for name, inner in value.items())
+        return format_html(
+            '<dl class="outline">{}</dl>', format_html_join("", "<dt>{}</dt><dd>{}</dd>", pairs)
+        )
+    if isinstance(value, list):
+        items = format_html_join("", "<li>{}</li>", ((outline(inner),) for inner in value))
+        return format_html('<ul class="outline">{}</ul>', items)
+    return format_html("<span>{}</span>", ("yes" if value else "no") if isinstance(value, bool) else value)

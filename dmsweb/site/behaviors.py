@@ -1,0 +1,90 @@
+"""Behaviors that read and change the site's settings."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from dmsweb.site.services import settings_change
+from dmsweb.site.values import SETTINGS, Values, from_environment
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Empty, Message
+from node.selectors import own_site_name
+
+GET, SET = "/dms/site/settings/get", "/dms/site/settings/set"
+
+
+class SiteSettingsRequest(Message):
+    """The settings to change. A member that is left out keeps its value, and an empty text removes it."""
+
+    name: str | None = Field(None, description="The name of the site, which is that of its first machine.")
+    address: str | None = Field(None, description="Others reach the site there: https://dms.example.org.")
+    apps_domain: str | None = Field(None, description="Services have their names below it: apps.example.org.")
+    mail_host: str | None = Field(
+        None, description="The SMTP server. Another one removes the stored password."
+    )
+    mail_port: int | None = Field(None, ge=1, le=65_535)
+    mail_tls: bool | None = Field(None, description="STARTTLS; on port 465, TLS from the start.")
+    mail_user: str | None = None
+    mail_password: str | None = None
+    mail_from: str | None = None
+    login_issuer: str | None = Field(
+        None, description="The OpenID Connect provider. Another one removes the stored client secret."
+    )
+    login_name: str | None = Field(None, description="The provider's name on the login page.")
+    login_client_id: str | None = None
+    login_client_secret: str | None = None
+    login_scope: str | None = None
+    login_groups: str | None = Field(None, description="Roles and teams by group: admins=admin; *=deployer.")
+    login_groups_claim: str | None = None
+    login_omits_empty_groups: bool | None = None
+    through: str | None = Field(
+        None,
+        max_length=300,
+        description="The host at which the caller reaches the site; it stays open. Default: the former address.",
+    )
+
+
+class SiteSetting(Message):
+    """One setting as it counts."""
+
+    value: bool | int | str = Field(description="A password or a secret is (set) or empty.")
+    variable: str = Field(description="The environment variable that overrides the stored value.")
+    from_environment: bool = Field(description="The environment decides it, so no request can change it.")
+
+
+class SiteSettingsResponse(Message):
+    """The settings of the site, without passwords."""
+
+    name: str
+    earlier_address: str = Field(
+        description="The site still answers there, because the address was changed there."
+    )
+    settings: dict[str, SiteSetting]
+
+
+def _present() -> SiteSettingsResponse:
+    values = Values()
+    found = {
+        name: SiteSetting(
+            value=("(set)" if values.has(name) else "") if one.secret else values[name],
+            variable=one.variable,
+            from_environment=from_environment(name),
+        )
+        for name, one in SETTINGS.items()
+    }
+    earlier = "" if from_environment("address") else values.row.earlier_address
+    return SiteSettingsResponse(name=own_site_name(), earlier_address=earlier, settings=found)
+
+
+@behavior(GET, request=Empty, response=SiteSettingsResponse)
+def site_settings_get(call: Call, request: Empty) -> SiteSettingsResponse:
+    """Return the site's name, address, domain of services, mail server and login provider, and where each is set."""
+    return _present()
+
+
+@behavior(SET, request=SiteSettingsRequest, response=SiteSettingsResponse, changes=True)
+def site_settings_set(call: Call, request: SiteSettingsRequest) -> SiteSettingsResponse:
+    """Change settings of the site: all that the request names or, after a fault, none."""
+    wanted = request.model_dump(exclude_none=True, exclude={"name", "through"})
+    settings_change(call, wanted, name=request.name, through=request.through)
+    return _present()

@@ -1,0 +1,115 @@
+"""The page of the site's settings, and the first run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.urls import reverse
+from django.views.decorators.cache import never_cache
+from django.views.decorators.debug import sensitive_post_parameters
+from django.views.decorators.http import require_http_methods
+
+from capabilities.rules.refusal import Refusal
+from dmsweb.accounts.openid.provider import PROVIDER
+from dmsweb.site.behaviors import GET, SET, SiteSettingsResponse
+from dmsweb.site.forms import SECTIONS, FirstForm, Section
+from dmsweb.site.trials import Finding
+from node.machine.forms import OnboardForm
+from node.machine.views import ONBOARD
+from node.pages.requests import demand, invoke, response_of
+from node.selectors import host_node
+from node.site.rules import only_here
+from node.site.selectors import site_address
+
+NOT_SAVED = Finding("danger", "Nothing was saved.", "Correct the marked fields.")
+
+
+@dataclass(frozen=True, slots=True)
+class Card:
+    """A form on the page. The one that was sent has the `finding` of its test, and says whether it was `saved`."""
+
+    form: Section
+    finding: Finding | None = None
+    saved: bool = False
+
+
+@never_cache
+@login_required
+@sensitive_post_parameters("mail_password", "login_client_secret")
+@require_http_methods(["GET", "POST"])
+def site_settings(request: HttpRequest) -> HttpResponse:
+    """Show the settings; a POST saves one section and tests it."""
+    demand(request, GET)
+    cards, present = _cards(request, SECTIONS)
+    callback = reverse("openid_connect_callback", args=[PROVIDER])
+    context = {
+        "cards": cards,
+        "earlier": present.earlier_address,
+        "callback": request.build_absolute_uri(f"{site_address()}{callback}"),
+    }
+    return render(request, "site/settings.html", context, status=_status(cards))
+
+
+@never_cache
+@login_required
+@require_http_methods(["GET", "POST"])
+def first_run(request: HttpRequest) -> HttpResponse:
+    """Ask for the site's name and address, and offer the machine. No other page waits for this one."""
+    demand(request, GET, SET)
+    node = host_node()
+    offer = OnboardForm(request.POST if request.POST.get("section") == "offer" else None, node=node)
+    if offer.is_valid():
+        try:
+            invoke(request, ONBOARD, offer.payload(), node=node)
+        except Refusal as refusal:
+            offer.refuse(refusal)
+        else:
+            return redirect(f"{reverse('first-run')}#next")
+    (card,), present = _cards(request, [FirstForm])
+    address, here = site_address(), request.build_absolute_uri("/").removesuffix("/")
+    if not address and not card.finding and not only_here([here]):
+        card.form.initial["address"] = here
+    context = {
+        "card": card,
+        "name": present.name,
+        "has_address": bool(address),
+        "offer": offer,
+        "offered": getattr(node, "onboarding", None),
+        "node": node,
+    }
+    status = HTTPStatus.UNPROCESSABLE_ENTITY if offer.errors else _status([card])
+    return render(request, "site/first_run.html", context, status=status)
+
+
+def _cards(request: HttpRequest, kinds: Sequence[type[Section]]) -> tuple[list[Card], SiteSettingsResponse]:
+    """Save and test the section that was sent. Return all sections with the settings that count after that."""
+    present = _asked(request, GET, {})
+    sent: dict[type[Section], Card] = {}
+    for kind in (kind for kind in kinds if kind.key == request.POST.get("section")):
+        demand(request, SET)
+        form = kind(present, request.POST)
+        if form.is_valid() and form.changeable:
+            try:
+                present = _asked(request, SET, {**form.wanted(), "through": request.get_host()})
+            except Refusal as refusal:
+                form.refuse(refusal)
+        if form.errors:
+            sent[kind] = Card(form, NOT_SAVED)
+        else:
+            sent[kind] = Card(kind(present), form.test(), saved=bool(form.changeable))
+    return [sent.get(kind) or Card(kind(present)) for kind in kinds], present
+
+
+def _asked(request: HttpRequest, path: str, payload: dict[str, object]) -> SiteSettingsResponse:
+    answer = response_of(request, path, payload)
+    assert isinstance(answer, SiteSettingsResponse)
+    return answer
+
+
+def _status(cards: Sequence[Card]) -> HTTPStatus:
+    return HTTPStatus.UNPROCESSABLE_ENTITY if any(card.form.errors for card in cards) else HTTPStatus.OK

@@ -1,0 +1,43 @@
+"""The site's address and the domain of its services. The environment wins over what is stored.
+
+Each call reads the row, so a change counts in every process at once.
+"""
+
+from __future__ import annotations
+
+from django.conf import settings
+
+from node.site.models import SiteSettings
+from node.site.rules import Reach
+
+
+def stored_settings() -> SiteSettings:
+    """Return the stored settings; the defaults if nobody has stored any."""
+    return SiteSettings.objects.order_by("pk").first() or SiteSettings()
+
+
+def site_reach() -> Reach:
+    """Return the names under which the site and its services are reached."""
+    row = stored_settings()
+    domain = settings.DMS_APPS_DOMAIN or row.apps_domain
+    if settings.DMS_PUBLIC_URL:
+        return Reach(settings.DMS_PUBLIC_URL, "", domain)
+    return Reach(row.address, row.earlier_address, domain)
+
+
+def site_address() -> str:
+    """Return the address under which others reach the site; empty if nobody has given one."""
+    # Each bid asks for this, so it reads one column.
+    return str(
+        settings.DMS_PUBLIC_URL or SiteSettings.objects.values_list("address", flat=True).first() or ""
+    )
+
+
+def apps_domain() -> str:
+    """Return the domain below which services have their names; empty if there is none."""
+    return str(settings.DMS_APPS_DOMAIN or stored_settings().apps_domain)
+
+
+def own_hosts() -> list[str]:
+    """Return the host names at which the site's own pages answer."""
+    return [*settings.ALLOWED_HOSTS, *site_reach().hosts]
