@@ -26,7 +26,8 @@ def figures(deployment: Deployment) -> list[dict[str, Any]]:
     """Return the current resource use of the first fifty running allocations."""
     running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
     rows = running.select_related("deployment", "node").order_by("level", "pk")[:SHOWN]
-    return list(current(rows, timezone.now()).values())
+    found = current(rows, timezone.now())
+    return [found[row.pk] | {"copy": row.name} for row in rows]
 
 
 @require_safe

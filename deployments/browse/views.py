@@ -8,7 +8,6 @@ from urllib.parse import urlencode
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
-from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.shortcuts import get_object_or_404, render
@@ -18,43 +17,12 @@ from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import address_of, identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.allocation.requests import allocation_or_404
 from deployments.browse.services import Place
-from deployments.exec.services import EXEC
 from deployments.rules.browsing import CHANGING, SHOWN_BYTES, path_checked, picture, table, text
-from deployments.selectors import lacks_on
 from deployments.volume.selectors import FILES, demand_on_volume, volumes_visible_to
-from node.actors import invocation
 from node.pages.requests import demand, refusals_told
 
 AT_ONCE = 500
-
-
-@require_http_methods(["GET", "HEAD", "POST"])
-@login_required
-@ensure_csrf_cookie
-def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
-    """Show the files of an allocation, and change them."""
-    identity = identity_of(request)
-    found = allocation_or_404(identity, pk, allocation)
-    deployment = found.deployment
-    if not invocation.may(identity, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to see files of allocations")
-    if why := lacks_on(identity, deployment, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to see files of this allocation: {why}")
-    place = Place(allocation=found, identity=identity, source="web", remote_addr=address_of(request))
-    return _page(
-        request,
-        place,
-        title=str(found),
-        above=deployment.name,
-        above_url=reverse("deployment", args=[deployment.pk]),
-        content=f"/api/v1/allocations/{found.public_id}/files/content/",
-        upload_to=f"/api/v1{EXEC}",
-        ticket={"EnsembleID": deployment.pk, "AllocationName": str(found)},
-        command=f"{deployment.pk[:8]}/{found}",
-        changes=found.status == found.Status.RUNNING,
-    )
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -67,9 +35,11 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     volume = get_object_or_404(volumes_visible_to(identity), pk=pk)
     demand_on_volume(identity, volume, FILES)
     place = Place(volume=volume, identity=identity, source="web", remote_addr=address_of(request))
-    return _page(
+    return files_page(
         request,
         place,
+        "deployments/volume_files.html",
+        post_to=request.path,
         title=volume.name,
         above=f"Volume {volume.name}",
         above_url=reverse("volume", args=[volume.pk]),
@@ -80,7 +50,8 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
     )
 
 
-def _page(request: HttpRequest, place: Place, **context: Any) -> HttpResponse:
+def files_page(request: HttpRequest, place: Place, template: str, **context: Any) -> HttpResponse:
+    """Show the folder or file that the request names in a place. A POST changes the folder."""
     path = "/" + path_checked(request.GET.get("path", "/")).strip("/")
     if request.method == "POST":
         return _changed(request, place, path)
@@ -105,7 +76,7 @@ def _page(request: HttpRequest, place: Place, **context: Any) -> HttpResponse:
         context["page"] = Paginator(range(found["total"]), AT_ONCE).get_page(page)
     elif found["type"] == "file":
         context |= _preview(place, path, found["size"])
-    response = render(request, "deployments/files.html", context, status=status)
+    response = render(request, template, context, status=status)
     response.headers["Cache-Control"] = "no-store"
     return response
 

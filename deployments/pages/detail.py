@@ -1,10 +1,11 @@
-"""The data for the page of one deployment, read in a constant number of queries."""
+"""The data for the pages of one deployment, read in a constant number of queries."""
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
@@ -15,7 +16,7 @@ from django.utils import timezone
 from deployments.allocation.rules.health import ready
 from deployments.ensemble.problems import Problem
 from deployments.manifest import manifest_of
-from deployments.models import Allocation, Bid, Deployment, DeploymentEvent
+from deployments.models import Allocation, Bid, Deployment, DeploymentEvent, Update
 from deployments.open.probes import PROBES
 from deployments.open.routes import service_of
 from deployments.pages.change.progress import Moving, Progress, moving_of, progress_of
@@ -38,66 +39,226 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import warnings_of
 from deployments.volume.unnamed import going_with
+from node.capability.rules.money import Total
 from node.machine.services.kept import kept_size
 from node.models import KeptContainer
+from node.pages.rules.formats import count
 from node.peers.selectors.names import SiteNames
 
 ALLOCATIONS_SHOWN = 200
 REPLACED_SHOWN = 50
 EVENTS_SHOWN = 200
-WEB_PAGES_SHOWN = 3
 
 LAUNCH = (states.PREPARING, states.COMMITTING, states.PROVISIONING)
 
 
-@dataclass(frozen=True)
-class DeploymentPage:
-    """The data on the page of one deployment."""
+@dataclass(frozen=True, slots=True)
+class WebPage:
+    """A port of a service that people can open in a browser, with a copy that has it."""
 
-    deployment: Deployment
-    allocations: list[Allocation]
-    allocations_total: int
-    # The instances that do not serve: the newest that were replaced, and those that wait to take over.
-    replaced: list[Allocation]
-    successors: list[Allocation]
-    bids: Bids
-    parts: list[PartLine]
-    job: JobOf | None
-    committed: list[Committed]
-    graph: Graph | None
-    site_names: dict[str, str]
-    lost_sites: set[str]
-    steps: list[Step]
-    timeline: list[Line]
-    kinds: list[str]
-    kind: str
-    events_total: int
-    detail: str
-    manifest: dict[str, Any]
-    update: Progress | None = None
-    move: Moving | None = None
-    # The steps are those of a launch. Their times would mix its rounds with those of an update or a standby.
-    has_steps: bool = True
-    queue: Place | None = None
-    notices: Sequence[str] = ()
-    warnings: Sequence[Problem] = ()
-    # The sum for an hour in words; empty if no bid had a price.
-    price: str = ""
-    web_ports: Mapping[str, Sequence[int]] = field(default_factory=dict)
-    # The folder with the results of each ended allocation that has left some.
-    results: Mapping[str, str] = field(default_factory=dict)
+    allocation: Allocation
+    service: str
+    port: int
 
     @property
-    def web_pages(self) -> list[tuple[str, int]]:
-        """The first ports that people can open in a browser, with the names of their services."""
-        running = [
-            a for a in self.allocations if a.standing == "running" and a.node.site not in self.lost_sites
-        ]
-        first: dict[tuple[str, int], tuple[str, int]] = {}
-        for a in running:
-            for port in self.web_ports.get(a.pk, ()):
-                first.setdefault((service_of(a), port), (f"{a.ensemble_node}.{service_of(a)}", port))
-        return list(first.values())[:WEB_PAGES_SHOWN]
+    def route(self) -> str:
+        """The name of the service in the addresses that open and publish the port."""
+        return f"{self.allocation.ensemble_node}.{self.service}"
+
+
+class DeploymentPage:
+    """The data on the pages of one deployment. A page reads only the parts that it shows.
+
+    `asked` is the query: `event` limits the timeline to one kind, and the rest selects the bids, as in `bids_of`.
+    """
+
+    def __init__(self, deployment: Deployment, asked: Mapping[str, str] | None = None) -> None:
+        self.deployment = deployment
+        self._asked = asked or {}
+        self.kind = self._asked.get("event", "")
+        self._names = SiteNames()
+
+    @cached_property
+    def allocations(self) -> list[Allocation]:
+        """The first instances that serve."""
+        return list(_listed(self.deployment.allocations.annotate(kept_bytes=kept_size()))[:ALLOCATIONS_SHOWN])
+
+    @cached_property
+    def allocations_total(self) -> int:
+        """The number of all instances that serve."""
+        shown = len(self.allocations)
+        return shown if shown < ALLOCATIONS_SHOWN else self.deployment.allocations.count()
+
+    @cached_property
+    def _aside(self) -> list[Allocation]:
+        rows = _listed(self.deployment.instances.filter(current=False))
+        rows = rows.alias(retired=Q(desired=states.Desired.RETIRE)).order_by("retired", "-round", "pk")
+        return list(rows[:REPLACED_SHOWN])
+
+    @property
+    def replaced(self) -> list[Allocation]:
+        """The newest instances that were replaced."""
+        return [row for row in self._aside if row.desired == states.Desired.RETIRE]
+
+    @property
+    def successors(self) -> list[Allocation]:
+        """The instances that wait to take over."""
+        return [row for row in self._aside if row.desired != states.Desired.RETIRE]
+
+    @cached_property
+    def reachable(self) -> list[Allocation]:
+        """The instances that run on a machine that answers."""
+        return [a for a in self.allocations if a.standing == "running" and a.node.site not in self.lost_sites]
+
+    @property
+    def with_files(self) -> list[Allocation]:
+        """The instances whose files a page can show: containers that run, and those that have left results."""
+        running = {a.pk for a in self.reachable if a.executor != "vm"}
+        return [a for a in self.allocations if a.pk in running or (a.ended_at and a.pk in self.results)]
+
+    @cached_property
+    def web_pages(self) -> list[WebPage]:
+        """The ports that people can open in a browser, each once for its service.
+
+        A service that depends on others is their front, and comes first.
+        """
+        ports = PROBES.http_ports(self.allocations)
+        found: dict[tuple[str, int], WebPage] = {}
+        for a in sorted(self.reachable, key=lambda row: -row.level):
+            for port in ports.get(a.pk, ()):
+                found.setdefault((service_of(a), port), WebPage(a, service_of(a), port))
+        return list(found.values())
+
+    @cached_property
+    def events(self) -> list[DeploymentEvent]:
+        """The newest events, the oldest of them first."""
+        return list(self.deployment.events.order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
+
+    @cached_property
+    def events_total(self) -> int:
+        """The number of all events."""
+        return len(self.events) if len(self.events) < EVENTS_SHOWN else self.deployment.events.count()
+
+    @cached_property
+    def timeline(self) -> list[Line]:
+        """The lines of the events of the kind that was asked for."""
+        return timeline(self.deployment.created_at, [e for e in self.events if self.kind in ("", e.kind)])
+
+    @property
+    def kinds(self) -> list[str]:
+        """The kinds of its events."""
+        return sorted({event.kind for event in self.events})
+
+    @property
+    def notices(self) -> list[str]:
+        """The options that do not take effect as written."""
+        return [event.text for event in self.events if event.data.get("in_vain")]
+
+    @cached_property
+    def results(self) -> dict[str, str]:
+        """The folder with the results of each allocation that has left some."""
+        return _results(self.events)
+
+    @cached_property
+    def warnings(self) -> list[Problem]:
+        """The warnings about where its allocations are."""
+        return warnings_of(self.deployment)
+
+    @cached_property
+    def bids(self) -> Bids:
+        """The bids that were asked for."""
+        return bids_of(self.deployment, self._names, self._asked)
+
+    @cached_property
+    def parts(self) -> list[PartLine]:
+        """Its parts on other sites."""
+        return parts_of(self.deployment, self._names)
+
+    @cached_property
+    def lost_sites(self) -> set[str]:
+        """The sites that have a part and do not answer."""
+        return {line.part.site for line in self.parts if line.lost}
+
+    @cached_property
+    def site_names(self) -> dict[str, str]:
+        """The names of the other sites on which it has instances."""
+        sites = {row.node.site for row in (*self.allocations, *self._aside)} - {""}
+        return {site: self._names.name(site) for site in sites}
+
+    @cached_property
+    def job(self) -> JobOf | None:
+        """The site that has sent it, if it is a job."""
+        return job_of(self.deployment, self._names)
+
+    @property
+    def committed(self) -> list[Committed]:
+        """The resources that this site has committed to a job."""
+        return committed_of(self.deployment, self.allocations)
+
+    @cached_property
+    def graph(self) -> Graph | None:
+        """The graph of its ensemble."""
+        return graph_of(self.deployment, self.allocations, self.parts, self.bids, self._names)
+
+    @cached_property
+    def manifest(self) -> dict[str, Any]:
+        """Its manifest; empty until everything is placed."""
+        return manifest_of(self.deployment)
+
+    @cached_property
+    def _last_update(self) -> Update | None:
+        return self.deployment.updates.last()
+
+    @cached_property
+    def update(self) -> Progress | None:
+        """The update that is under way or has failed."""
+        last, rows = self._last_update, [*self.allocations, *self._aside]
+        return progress_of(self.deployment, last, rows) if last and not last.origins else None
+
+    @cached_property
+    def move(self) -> Moving | None:
+        """The move that is under way or has failed."""
+        last = self._last_update
+        return moving_of(self.deployment, last) if last and last.origins else None
+
+    @cached_property
+    def has_steps(self) -> bool:
+        """Whether the steps are those of a launch. Later, their times would mix in the rounds of other searches."""
+        return self.before_running or not (self._last_update or _sought_standby(self.deployment))
+
+    @cached_property
+    def steps(self) -> list[Step]:
+        """The five steps of its launch."""
+        return steps(
+            status=self.deployment.status,
+            created=self.deployment.created_at,
+            bids_at=self.bids.newest.created_at if self.bids.newest else None,
+            ended=self.deployment.completed_at,
+            events=self.events,
+            notes=_notes(self.bids.counts, self.parts, self.allocations, self.allocations_total),
+            now=timezone.now(),
+        )
+
+    @property
+    def detail(self) -> str:
+        """How many of several allocations run, while they start."""
+        running, total = sum(row.status == "running" for row in self.allocations), self.allocations_total
+        return f"{running} of {total}" if self.deployment.status == states.PROVISIONING and total > 1 else ""
+
+    @cached_property
+    def queue(self) -> Place | None:
+        """Its place in the queue."""
+        return standing([self.deployment]).get(self.deployment.pk)
+
+    @cached_property
+    def total(self) -> Total:
+        """Its price for an hour."""
+        return total_of(self.deployment)
+
+    @property
+    def costs_money(self) -> bool:
+        """Whether a part of it has a price above zero."""
+        return any(money.amount for money in self.total.amounts)
 
     @cached_property
     def instances(self) -> list[Allocation]:
@@ -140,11 +301,10 @@ class DeploymentPage:
     @property
     def deletion(self) -> str:
         """The sentences that say what a deletion removes and what stays."""
-        allocations = f"{self.allocations_total} allocation{'s' if self.allocations_total != 1 else ''}"
         lost = ", ".join(going_with(Deployment.objects.filter(pk=self.deployment.pk)))
         return (
-            f"This deletes its {self.events_total} events, {self.bids.total} bids and the logs and samples of "
-            f"{allocations} for good. A short record of each started allocation stays: who ran what, where and when."
+            "This deletes its logs, results, versions and activity for good. "
+            "A short record stays: who ran what, where and when."
             f"{' The files in its kept containers go, too.' if self.keeps_files else ''}"
         ) + (f" Its unnamed volumes are deleted, too, with their files: {lost}." if lost else "")
 
@@ -165,81 +325,20 @@ class DeploymentPage:
         machines = len({allocation.node_id for allocation in live})
         others = len({allocation.node.site for allocation in live} - {""})
         if not live:
-            return "Ends the deployment before any of its allocations has started."
-        more = "more than " if self.allocations_total > len(self.allocations) else ""
+            return "Nothing of it has started yet."
+        more = "at least " if self.allocations_total > len(self.allocations) else ""
+        kinds = Counter(kind for kind, _ in {(a.type, getattr(a, "copy_of", "") or a.name) for a in live})
+        what = " and ".join(count(number, kind) for kind, number in sorted(kinds.items()))
         return (
-            f"Stops {more}{len(live)} allocation{'s' if len(live) != 1 else ''} "
-            f"on {machines} machine{'s' if machines != 1 else ''}"
-            f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. Logs are kept."
-            f"{' The site that orchestrates the deployment is informed.' if self.job else ''}"
+            f"Stops {more}{what} on {count(machines, 'machine')}"
+            f"{f' of {others} other site' if others else ''}{'s' if others > 1 else ''}. Logs and volumes are kept."
+            f"{' The site that has sent it is informed.' if self.job else ''}"
         )
 
 
-def deployment_page(
-    deployment: Deployment, kind: str = "", asked: Mapping[str, str] | None = None
-) -> DeploymentPage:
-    """Return the data for the page of `deployment`.
-
-    `kind` limits the timeline to events of that kind. `asked` selects the bids, as in `bids_of`.
-    """
-    rows = _listed(deployment.allocations.annotate(kept_bytes=kept_size()))
-    allocations: list[Allocation] = list(rows[:ALLOCATIONS_SHOWN])
-    total = len(allocations)
-    if total == ALLOCATIONS_SHOWN:
-        total = deployment.allocations.count()
-    others = _listed(deployment.instances.filter(current=False))
-    aside = list(
-        others.alias(retired=Q(desired=states.Desired.RETIRE)).order_by("retired", "-round", "pk")[
-            :REPLACED_SHOWN
-        ]
-    )
-    events = list(deployment.events.select_related("allocation").order_by("-at", "-id")[:EVENTS_SHOWN])[::-1]
-    events_total = len(events) if len(events) < EVENTS_SHOWN else deployment.events.count()
-    last = deployment.updates.last()
-    names = SiteNames()
-    bids, parts = bids_of(deployment, names, asked), parts_of(deployment, names)
-    running = sum(allocation.status == "running" for allocation in allocations)
-    return DeploymentPage(
-        deployment=deployment,
-        allocations=allocations,
-        allocations_total=total,
-        replaced=[row for row in aside if row.desired == states.Desired.RETIRE],
-        successors=[row for row in aside if row.desired != states.Desired.RETIRE],
-        bids=bids,
-        parts=parts,
-        job=job_of(deployment, names),
-        committed=committed_of(deployment, allocations),
-        graph=graph_of(deployment, allocations, parts, bids, names),
-        site_names={
-            row.node.site: names.name(row.node.site) for row in (*allocations, *aside) if row.node.site
-        },
-        lost_sites={line.part.site for line in parts if line.lost},
-        steps=steps(
-            status=deployment.status,
-            created=deployment.created_at,
-            bids_at=bids.newest.created_at if bids.newest else None,
-            ended=deployment.completed_at,
-            events=events,
-            notes=_notes(bids.counts, parts, allocations, total),
-            now=timezone.now(),
-        ),
-        timeline=timeline(deployment.created_at, [event for event in events if kind in ("", event.kind)]),
-        kinds=sorted({event.kind for event in events}),
-        kind=kind,
-        events_total=events_total,
-        detail=f"{running} of {total}" if deployment.status == states.PROVISIONING and total > 1 else "",
-        manifest=manifest_of(deployment),
-        update=progress_of(deployment, last, [*allocations, *aside]) if last and not last.origins else None,
-        move=moving_of(deployment, last) if last and last.origins else None,
-        has_steps=not (last or _sought_standby(deployment))
-        or (deployment.status in LAUNCH and not deployment.launched),
-        queue=standing([deployment]).get(deployment.pk),
-        web_ports=PROBES.http_ports(allocations),
-        results=_results(events),
-        price=total_of(deployment).words,
-        notices=[event.text for event in events if event.data.get("in_vain")],
-        warnings=warnings_of(deployment),
-    )
+def deployment_page(deployment: Deployment) -> DeploymentPage:
+    """Return the data for a page of `deployment` that takes no query."""
+    return DeploymentPage(deployment)
 
 
 def _sought_standby(deployment: Deployment) -> bool:

@@ -24,7 +24,6 @@ urlpatterns = [
     path("people/", people.people, name="people"),
     path("teams/", people.teams, name="teams"),
     path("people/do/", people.people_do, name="people-do"),
-    path("deployments/<str:pk>/terminal/<str:allocation>/", views.terminal, name="terminal"),
     path("deployments/<str:pk>/open/<str:allocation>/<int:port>/", open_port, name="open-port"),
     path("deployments/<str:pk>/publish/<str:allocation>/<int:port>/", publish_port, name="publish-port"),
     path("open/<str:name>/", open_name, name="open"),

@@ -1,25 +1,19 @@
-"""The overview, the state in the top bar, and the page with a terminal inside an allocation."""
+"""The overview, and the state in the top bar."""
 
 from __future__ import annotations
 
-import secrets
-
 from django.contrib.auth.decorators import login_required
-from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
-from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
-from deployments.allocation.requests import allocation_or_404
-from deployments.exec.services import EXEC
 from deployments.models import Deployment
 from deployments.pages.listing import deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.rules import states
-from deployments.selectors import lacks_on, latest_events, visible_to
+from deployments.selectors import latest_events, visible_to
 from deployments.views import INFO, LIST, NEW
 from dmsweb.pages.context import bar, host_of
 from node.actors import invocation
@@ -76,23 +70,3 @@ def overview(request: HttpRequest) -> HttpResponse:
 def bar_state(request: HttpRequest) -> HttpResponse:
     """Return the node's state in the bar and the notice of a missing worker, which live pages fetch."""
     return render(request, "parts/bar_live.html", bar(request))
-
-
-@require_safe
-@login_required
-@ensure_csrf_cookie
-def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
-    """Show a terminal in the allocation to people who may run commands there."""
-    identity = identity_of(request)
-    found = allocation_or_404(identity, pk, allocation)
-    deployment = found.deployment
-    if not invocation.may(identity, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to run commands in allocations")
-    if why := lacks_on(identity, deployment, EXEC):
-        raise PermissionDenied(f"you need the capability {EXEC} to run commands in this allocation: {why}")
-    nonce = secrets.token_urlsafe(18)
-    context = {"deployment": deployment, "allocation": found, "style_nonce": nonce, "exec_path": EXEC}
-    response = render(request, "pages/terminal.html", context)
-    response.style_nonce = nonce  # type: ignore[attr-defined]
-    response.headers["Cache-Control"] = "no-store"
-    return response

@@ -76,8 +76,12 @@ async function refresh(url) {
   if (again) refresh(url);
 }
 
-const addressOf = (element) => new URL(element.dataset.liveUrl || window.location.href, window.location.href).pathname
-  + new URL(element.dataset.liveUrl || window.location.href, window.location.href).search;
+// A page whose address may come to mean something else names a lasting one (data-live-page).
+function addressOf(element) {
+  const named = element.dataset.liveUrl || document.querySelector("[data-live-page]")?.dataset.livePage;
+  const url = new URL(named || window.location.href, window.location.href);
+  return url.pathname + url.search;
+}
 
 function morph(url, fresh) {
   for (const element of targets()) {

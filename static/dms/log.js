@@ -1,5 +1,6 @@
 // This script follows the log of the chosen allocation over a WebSocket. It keeps a limited amount of text, and can
 // pause and search it.
+const clean = window.dmsPlainLog;
 const MAX_CHARS = 2_000_000;
 const BACKOFF_MS = [500, 1000, 2000, 5000];
 const box = document.getElementById("log-text");
@@ -14,10 +15,7 @@ let painting = false;
 let times = false;
 let found = null;
 const LINE_MAX = 4000;
-// Remove escape sequences and control characters, which only make sense in terminals. Tabs and newlines stay.
-const CONTROL = /\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]PX^_][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
 const ENDLESS = new RegExp(`^(.{${LINE_MAX}})(.+)$`, "gm");
-const clean = (more) => more.replace(/\r\n/g, "\n").replace(CONTROL, "");
 const cut = (shown) => shown.replace(ENDLESS, (_, begin, rest) => `${begin} ... ${rest.length} more characters; the download has the whole line`);
 
 function state(word, colour) {
@@ -27,7 +25,7 @@ function state(word, colour) {
 }
 
 const over = () => byId("log-choice").hasAttribute("data-ended");
-const nothing = () => over() ? "No allocation was started, so there is no log." : "The log appears here as soon as an allocation has started.";
+const nothing = () => over() ? "Nothing was started, so there is no log." : "The log appears here as soon as something has started.";
 const atEnd = () => box.scrollHeight - box.scrollTop - box.clientHeight < 40;
 
 // Show lines with every match highlighted.
@@ -169,9 +167,16 @@ byId("log-times").addEventListener("click", (event) => {
   event.currentTarget.setAttribute("aria-pressed", String(times));
   follow();
 });
+// A live update brings the list of copies anew, and would take the person's choice back.
+let chosen = "";
 document.addEventListener("change", (event) => {
+  if (event.target.matches("#log-allocation")) chosen = event.target.value;
   if (event.target.matches("#log-allocation, #log-stream, #log-since, #log-attempt")) follow();
 });
-document.addEventListener("dms:morphed", follow);
+document.addEventListener("dms:morphed", () => {
+  const list = byId("log-allocation");
+  if ([...list.options].some((option) => option.value === chosen)) list.value = chosen;
+  follow();
+});
 paint();
 follow();

@@ -114,3 +114,13 @@ def unfold(page: Page, title: str) -> None:
     form = page.locator("details.card-form", has=page.get_by_role("heading", name=title, exact=True))
     if form.get_attribute("open") is None:
         form.locator("summary").first.click()
+
+
+def shown_deployment(page: Page) -> str:
+    """Wait for the page of a deployment, and return its id."""
+    return str(page.locator("#deployment-head").get_attribute("data-deployment"))
+
+
+def open_tab(page: Page, title: str) -> None:
+    """Go to one of the tabs of the deployment on the page."""
+    page.locator("#deployment-head .tabs").get_by_role("link", name=title, exact=True).click()

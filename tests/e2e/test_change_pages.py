@@ -79,7 +79,7 @@ def test_the_first_version_has_nothing_to_go_back_to(window: Visitor, path: str,
 def test_a_site_of_one_machine_says_that_there_is_nowhere_to_move(
     window: Visitor, path: str, look: Look
 ) -> None:
-    window.open(path).get_by_role("link", name="Move").click()
+    window.open(f"{path}settings/").get_by_role("link", name="Move").click()
     expect(window.page.locator("#move-form")).to_contain_text("This site has one machine")
     look("move-nowhere")
 
@@ -105,7 +105,7 @@ def test_a_change_pauses_after_its_canary_until_it_is_promoted(
     look("update-paused")
     update.get_by_role("button", name="Promote").click()
     expect(update).to_have_count(0, timeout=SLOW_MS)
-    expect(page.locator("#allocation-node1\\.web-2")).to_contain_text("copy of web · docker · version 2")
+    expect(page.locator("#service-web #allocation-node1\\.web-2")).to_contain_text("v2")
 
 
 def test_a_failed_version_shows_its_last_lines(window: Visitor, path: str, look: Look) -> None:

@@ -339,7 +339,7 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
         page.get_by_role("button", name="Deploy", exact=True).click()
         head = page.locator("#deployment-head")
         expect(head).to_contain_text("place 1 of 1")
-        expect(head).to_contain_text("0.9 cores wanted, 0.2 cores free")
+        expect(page.locator("#reasons")).to_contain_text("0.9 cores wanted, 0.2 cores free")
         fine("queued")
         live.cli("cancel", first)
         expect(head).to_contain_text("Running")

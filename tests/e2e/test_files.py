@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor
+from tests.e2e.browser import Visitor, open_tab
 from tests.e2e.working import deploy, ensemble, reached, shut_down
 from tests.support.envelopes import client_of
 from tests.support.site import ROOT, Site
@@ -109,7 +109,7 @@ def test_a_browser_shows_uploads_and_deletes(
     site: Site, deployment: str, window: Visitor, tmp_path: Path
 ) -> None:
     page = window.open(f"/deployments/{deployment}/")
-    page.get_by_role("link", name="Files of here.one").click()
+    open_tab(page, "Files")
     page.get_by_role("link", name="data", exact=True).click()
     page.get_by_role("link", name="table.csv", exact=True).click()
     expect(page.get_by_role("cell", name="<b>one</b>")).to_be_visible()

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor
+from tests.e2e.browser import Visitor, shown_deployment
 from tests.e2e.working import reached
 from tests.support.require import require
 
@@ -61,7 +61,6 @@ def test_a_folder_is_in_the_container(window: Visitor, folder: Path) -> None:
     )
     assert re.findall(r"bundle: (\w+)", text) == [page.input_value("#field-folder")]
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url("**/deployments/*/")
-    made = page.url.rstrip("/").rpartition("/")[2]
+    made = shown_deployment(page)
     reached(window.site, made, "Completed")
     assert window.site.cli("logs", made).stdout == "changed\n1600000000\nempty\n1300000\n"

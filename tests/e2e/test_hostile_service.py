@@ -63,7 +63,7 @@ def opened(window: Visitor, site: Site, image: str, name: str) -> Page:
     )
     window.page.goto(f"https://dms.{DOMAIN}:{_port(window)}/deployments/{made}/")
     with window.context.expect_page() as found:
-        window.page.get_by_role("link", name=f"Open port {PORT} of here.one").click()
+        window.page.get_by_role("link", name=f"Open port {PORT} of one").click()
     page: Page = found.value
     page.wait_for_load_state()
     assert urlsplit(page.url).hostname == f"{name}.apps.{DOMAIN}"

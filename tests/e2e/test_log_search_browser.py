@@ -34,7 +34,7 @@ def test_a_whole_log_is_searched_and_goes_with_its_deployment(site: Site, browse
     assert site.json("prune", "--before", "7d", "--dry-run")["Total"] == 0
     with visitor(browser, site, width=390) as window:
         log_in(window)
-        page = window.open(f"/deployments/{key}/")
+        page = window.open(f"/deployments/{key}/logs/")
         text = page.locator("#log-text")
         expect(text).to_contain_text("last-line")
         expect(text).to_contain_text("more characters; the download has the whole line")
@@ -52,8 +52,9 @@ def test_a_whole_log_is_searched_and_goes_with_its_deployment(site: Site, browse
         other = page.context.new_page()
         other.goto(page.url)
         expect(other.locator("html")).to_have_attribute("data-live", "on")
-        page.get_by_role("button", name="Delete").first.click()
-        expect(page.locator("#delete-dialog")).to_contain_text("A short record of each started allocation")
+        page.get_by_label("More actions").click()
+        page.get_by_role("button", name="Delete").click()
+        expect(page.locator("#delete-dialog")).to_contain_text("A short record stays")
         page.get_by_role("button", name="Delete it").click()
         page.wait_for_url("**/deployments/")
         # Whoever else looked at it is led to the list, and told.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Locator, Page, expect
 
-from tests.e2e.browser import Visitor, visitor
+from tests.e2e.browser import Visitor, shown_deployment, visitor
 from tests.e2e.test_open_elsewhere import sites as sites  # noqa: PLC0414 - a fixture
 from tests.e2e.working import onboard_when_free, shut_down
 from tests.support.engine import client
@@ -100,16 +99,15 @@ def deployed(window: Visitor, team: str) -> str:
     page.get_by_role("link", name="JupyterLab").click()
     page.get_by_label("Share with").select_option(team)
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=120_000)
-    return page.url.rstrip("/").rpartition("/")[2]
+    return shown_deployment(page)
 
 
 def opened(window: Visitor, deployment: str) -> Page:
     """Open the notebook with its button."""
     page = window.open(f"/deployments/{deployment}/")
     with window.context.expect_page() as found:
-        page.get_by_role("link", name="Open port 8888 of here.main").click()
+        page.get_by_role("link", name="Open port 8888 of main").click()
     lab: Page = found.value
     lab.wait_for_url("**/lab*")
     return lab
@@ -188,8 +186,8 @@ def test_the_first_hour_needs_no_command_and_twelve_clicks(
         click(page.get_by_role("radio", name="use it"))
         click(page.get_by_role("button", name="Share it"))
         expect(head).to_contain_text("shared with joe")
-        click(head.get_by_role("button", name="Shut down"))
-        click(page.get_by_role("button", name="Shut it down"))
+        click(head.get_by_role("button", name="Stop", exact=True))
+        click(page.get_by_role("button", name="Stop it"))
         expect(head.locator(".page-title")).to_contain_text("Stopped", timeout=120_000)
     assert len(clicks) <= 12
 

@@ -84,7 +84,7 @@ def service(site: Site, window: Visitor, deployment: str) -> Service:
     """The service, opened with its button."""
     page = window.open(f"/deployments/{deployment}/")
     with window.context.expect_page() as opened:
-        page.get_by_role("link", name=f"Open port {PORT} of here.one").click()
+        page.get_by_role("link", name=f"Open port {PORT} of one").click()
     opened.value.wait_for_load_state()
     host = urlsplit(opened.value.url).netloc
     (cookie,) = [

@@ -75,7 +75,7 @@ def test_both_sites_show_the_deployment_in_full(sites: tuple[Site, Site], deploy
                 log_in(window)
                 for width in (1440, 390):
                     window.page.set_viewport_size({"width": width, "height": 900})
-                    page = window.open(f"/deployments/{deployment}/")
+                    page = window.open(f"/deployments/{deployment}/details/")
                     expect(page.locator(card)).to_be_visible()
                     assert window.overflow() <= 0, (card, width)
                     # A long label must leave room for the values beside it.

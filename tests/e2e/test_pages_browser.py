@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 import pytest
 from playwright.sync_api import Browser, Route, expect
 
-from tests.e2e.browser import TIMEOUT_MS, Visitor, visitor
+from tests.e2e.browser import TIMEOUT_MS, Visitor, open_tab, shown_deployment, visitor
 from tests.support.require import require
 from tests.support.site import Site
 
@@ -149,15 +149,22 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(SERVICE)
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))
+    key = shown_deployment(page)
     # If this is lost the page has been reloaded; everything below happens without.
     page.evaluate("window.stayed = true")
     head = page.locator("#deployment-head .page-title")
     expect(head).to_contain_text("Running", timeout=2 * TIMEOUT_MS)
     expect(page.locator("#allocations")).to_contain_text("Running")
-    expect(page.locator(".leg-done")).to_have_count(5)
+    expect(page.locator("#steps")).to_have_count(0)
     log = page.locator("#log-text")
     expect(log).to_contain_text("tick 3")
+    assert page.evaluate("window.stayed") is True
+    assert page.url == f"{site.url}/deployments/admin/counter/"
+    open_tab(page, "Details")
+    expect(page.locator(".leg-done")).to_have_count(5)
+    open_tab(page, "Logs")
+    expect(log).to_contain_text("tick 3")
+    page.evaluate("window.stayed = true")
     page.get_by_role("button", name="Pause").click()
     page.get_by_label("Search in the log").fill("tick 2")
     expect(log.locator("mark").first).to_have_text("tick 2")
@@ -169,11 +176,10 @@ def test_deploy_watch_follow_and_shut_down(site: Site, window: Visitor) -> None:
     other.goto(f"{site.url}/")
     expect(other.locator("#running")).to_contain_text("counter")
     other.evaluate("window.stayed = true")
-    page.get_by_role("button", name="Shut down").click()
-    expect(page.get_by_role("dialog")).to_contain_text("Stops 1 allocation on 1 machine")
-    page.get_by_role("button", name="Shut it down").click()
+    page.get_by_role("button", name="Stop", exact=True).click()
+    expect(page.get_by_role("dialog")).to_contain_text("Stops 1 service on 1 machine")
+    page.get_by_role("button", name="Stop it").click()
     expect(head).to_contain_text("Stopped", timeout=2 * TIMEOUT_MS)
-    key = page.url.rstrip("/").rpartition("/")[2]
     expect(other.locator(f"#row-{key}")).to_contain_text("Stopped")
     assert other.evaluate("window.stayed") is True
 
@@ -367,7 +373,8 @@ def test_every_page_is_accessible_and_fits(
         "/queue/",
     ]
     paths += ["/capabilities/?who=admin&can=/dms/node/drain"]
-    paths += [f"/deployments/{item['id']}/" for item in items[:1]]
+    tabs = ("", "logs/", "settings/", "details/")
+    paths += [f"/deployments/{item['id']}/{tab}" for item in items[:1] for tab in tabs]
     paths += ["/admin/", "/admin/deployments/deployment/"]
     paths += [f"/admin/deployments/deployment/{item['id']}/change/" for item in items[:1]]
     with visitor(browser, site, width=width, theme=theme, state=cookies) as window:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import expect
 
-from tests.e2e.browser import Visitor
+from tests.e2e.browser import Visitor, shown_deployment
 from tests.e2e.working import IMAGE, built_image, leave_nothing, reached, shut_down
 from tests.support.git_server import git, serving
 from tests.support.require import require
@@ -56,7 +56,6 @@ def test_the_page_fetches_a_repository(window: Visitor, address: str) -> None:
     expect(page.locator("#folder-state")).to_contain_text("is at /work in the container")
     page.get_by_label("Command").fill("sh train.sh")
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url("**/deployments/*/")
-    made = page.url.rstrip("/").rpartition("/")[2]
+    made = shown_deployment(page)
     reached(window.site, made, "Completed")
     assert window.site.cli("logs", made).stdout == "trained from git\n"

@@ -76,7 +76,7 @@ def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> No
     reached(quick, key, "Running")
     with visitor(browser, quick) as window:
         state = log_in(window)
-        page = window.open(f"/deployments/{key}/")
+        page = window.open(f"/deployments/{key}/usage/")
         page.evaluate("window.stayed = true")
         # Drawn anew is only what is seen; on the first look there may be a single sample.
         page.locator("#stats-charts").scroll_into_view_if_needed()
@@ -92,7 +92,7 @@ def test_the_charts_show_up_and_change_live(quick: Site, browser: Browser) -> No
         assert window.violations() == []
         assert window.complaints == []
     with visitor(browser, quick, width=390, theme="dark", state=state) as narrow:
-        page = narrow.open(f"/deployments/{key}/")
+        page = narrow.open(f"/deployments/{key}/usage/")
         page.locator("#stats-charts").scroll_into_view_if_needed()
         expect(page.locator("#chart-memory canvas")).to_be_visible()
         assert narrow.violations() == []

@@ -75,7 +75,7 @@ def run_example(page: Page, state: str, worker: subprocess.Popen[bytes]) -> None
     expect(page.locator("#verdict")).to_have_text("valid")
     worker.send_signal(signal.SIGSTOP)  # or the example could end before its page has loaded
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url(re.compile(r"/[0-9a-f]{64}/"))
+    page.wait_for_selector(state)
     page.evaluate("window.stayed = true")
     expect(page.locator(state)).not_to_contain_text("Finished")
     worker.send_signal(signal.SIGCONT)

@@ -12,7 +12,7 @@ import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import Visitor
+from tests.e2e.browser import Visitor, shown_deployment
 from tests.e2e.test_forward import forwarded
 from tests.e2e.working import reached, shut_down
 from tests.support.programs import from_pypi, image, install
@@ -204,8 +204,7 @@ def deployed(window: Visitor, template: str, fields: dict[str, str], folder: Pat
         page.locator("#folder-input").set_input_files(folder)
         expect(page.locator("#field-folder")).to_have_value(re.compile("[0-9a-f]{64}"))
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))
-    return page.url.rstrip("/").rpartition("/")[2]
+    return shown_deployment(page)
 
 
 def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> Page:
@@ -224,7 +223,7 @@ def opened(window: Visitor, deployment: str, allocation: str, landmark: str) -> 
 def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor, editor: str) -> None:
     made = deployed(window, "VS Code", {})
     reached(site, made, "Running")
-    tab = opened(window, made, "here.main", ".monaco-workbench")
+    tab = opened(window, made, "main", ".monaco-workbench")
     tab.get_by_role("button", name="Yes, I trust the authors").click()
     tab.keyboard.press("Control+Backquote")
     terminal = tab.locator(".terminal-wrapper.active .xterm")
@@ -236,7 +235,7 @@ def test_the_editor_keeps_files_over_a_restart(site: Site, window: Visitor, edit
     shut_down(site, made)
     site.cli("start", made)
     reached(site, made, "Running")
-    tab = opened(window, made, "here.main", ".monaco-workbench")
+    tab = opened(window, made, "main", ".monaco-workbench")
     notes = tab.get_by_role("treeitem", name="notes.txt")
     notes.dblclick(timeout=PATIENCE_MS)
     expect(tab.locator(".monaco-editor .view-lines")).to_have_text("from the terminal", timeout=PATIENCE_MS)
@@ -282,7 +281,7 @@ def _models(api: httpx.Client) -> list[str]:
 def test_the_chat_page_talks_to_ollama(site: Site, window: Visitor, chat: str) -> None:
     fields = {"Cores": "0.25", "Memory in GiB": "0.5", "Disk in GiB": "1"}
     made = deployed(window, "Ollama with a chat page", fields)
-    tab = opened(window, made, "here.chat", "#chat-input")
+    tab = opened(window, made, "chat", "#chat-input")
     expect(tab.get_by_text("parrot:1").first).to_be_visible(timeout=PATIENCE_MS)
     # The page tells new people first what is new.
     tab.get_by_role("button", name="Okay, Let's Go!").click()

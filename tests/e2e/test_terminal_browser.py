@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-from tests.e2e.browser import Visitor, visitor
+from tests.e2e.browser import Visitor, open_tab, visitor
 from tests.e2e.working import deploy, ensemble, reached, shut_down
 from tests.support.site import Site
 
@@ -39,7 +39,7 @@ def connected(window: Visitor, deployment: str) -> Page:
 
 def test_a_running_allocation_leads_to_its_terminal_and_answers(window: Visitor, deployment: str) -> None:
     page = window.open(f"/deployments/{deployment}/")
-    page.get_by_role("link", name="Terminal in here.one").click()
+    open_tab(page, "Terminal")
     expect(page.locator("#terminal-state")).to_have_text("connected")
     page.keyboard.type("echo an''swer-$((6*7)) ; tty\n")
     shows(page, "answer-42")

@@ -97,6 +97,7 @@ def test_a_recipient_leaves_by_the_verb_and_by_the_button(two: Two, browser: Bro
     with visitor(browser, site) as window:
         log_in(window)
         page = window.open("/deployments/bob/reports/")
+        page.get_by_label("More actions").click()
         page.get_by_role("button", name="Leave", exact=True).click()
         assert window.violations() == []
         page.get_by_role("button", name="Leave it").click()

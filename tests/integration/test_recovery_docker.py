@@ -198,7 +198,7 @@ def test_exactly_the_right_ones_restart_in_order_with_the_reason(
         assert {attempt_of(before[name], before[name].attempt).cause for name in others} <= {"stopped"}
         in_order(before, again, {name: moment(one.started_at) for name, one in runs.items()})
 
-    page = owner.get(f"/deployments/{deployment.pk}/").content.decode()
+    page = owner.get(f"/deployments/{deployment.pk}/details/").content.decode()
     attempts = owner.get(f"/api/v1/allocations/{after['b'].pk}/attempts/").json()["items"]
     causes = [cause for _, cause, _ in FAILURES.values()]
     assert [one["cause"] for one in reversed(attempts)] == [*causes, ""]

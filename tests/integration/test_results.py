@@ -53,10 +53,8 @@ def pages(site: BedSite) -> str:
         assert token
         http.post(link, data={"csrfmiddlewaretoken": token[1]}, headers={"Referer": link})
         keys = [row["id"] for row in site.read("/deployments/")["items"]]
-        found = {
-            path: http.get(path)
-            for path in ("/secrets/", "/audit/", *(f"/deployments/{key}/" for key in keys))
-        }
+        tabs = [f"/deployments/{key}/{tab}" for key in keys for tab in ("", "settings/", "details/")]
+        found = {path: http.get(path) for path in ("/secrets/", "/audit/", *tabs)}
         assert [path for path, answer in found.items() if answer.url.path != path] == []
         return "".join(answer.text for answer in found.values())
 

@@ -21,7 +21,7 @@ import httpx
 import pytest
 from playwright.sync_api import Page, expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
+from tests.e2e.browser import Visitor, chromium, log_in, shown_deployment, visitor
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
@@ -169,9 +169,8 @@ def deploy(window: Visitor, text: str) -> str:
     page = window.open("/deployments/new/?mode=text")
     page.locator("#source").fill(text)
     page.get_by_role("button", name="Deploy", exact=True).click()
-    page.wait_for_url(re.compile(r"/deployments/[0-9a-f]{64}/"))
     expect(page.locator("#deployment-head .page-title")).to_contain_text("Running", timeout=60_000)
-    return page.url.rstrip("/").rpartition("/")[2]
+    return shown_deployment(page)
 
 
 def row_of(page: Page, name: str) -> Any:
@@ -227,9 +226,10 @@ def test_two_machines_are_used_from_the_dashboard_and_from_another_site_and_one_
     seen(window, "node-lost")
     page = window.open(f"/deployments/{own[lost.name]}/")
     expect(page.locator("#allocations")).to_contain_text("Not answering")
-    expect(page.locator("#timeline")).to_contain_text("unknown whether this still runs")
     fits(window)
     seen(window, "deployment-lost")
+    window.open(f"/deployments/{own[lost.name]}/details/")
+    expect(page.locator("#timeline")).to_contain_text("unknown whether this still runs")
     # Who pins it now hears why not, on this site and on the other.
     for site in bed.sites:
         refused = site.json("plan", "-f", "-", stdin=ensemble("x", peer=peers[lost.name]), check=False)
@@ -329,11 +329,11 @@ def test_a_machine_whose_worker_was_killed_removes_what_was_placed_anew_before_i
     bed: Bed, window: Visitor
 ) -> None:
     key, machine, free = moving(bed, window)
-    page = window.open(f"/deployments/{key}/")
+    page = window.open(f"/deployments/{key}/details/")
     bed.cli("kill", machine.name)
     wait_for(lambda: elsewhere(bed, key, machine.name), what="its new place", timeout_s=120, every_s=1)
     expect(page.locator("#timeline")).to_contain_text("placing there again")
-    expect(page.locator("#allocations")).to_contain_text(free.name)
+    expect(page.locator("#instances")).to_contain_text(free.name)
     fits(window)
     seen(window, "deployment-moved")
     # Nobody was left to end it: that is what its return is for.

@@ -14,6 +14,7 @@ from deployments.consent.rules import CONSENT_NEEDED
 from deployments.consent.views import accept_posted
 from deployments.engine.update.changes import running_on
 from deployments.pages.change.views import allowed
+from deployments.pages.tabs.head import Head
 from node.capability.rules.money import ABOVE_LIMIT
 from node.pages.requests import invoke
 from node.selectors import nodes_visible_to, peers_visible_to
@@ -30,6 +31,7 @@ def deployment_move(request: HttpRequest, pk: str) -> HttpResponse:
     sites = peers_visible_to(identity_of(request)).filter(blocked_at=None).order_by("name")
     context: dict[str, object] = {
         "it": deployment,
+        "head": Head(request, deployment, "settings", alone=True),
         "places": sorted(running_on(deployment).items()),
         "machines": nodes_visible_to(identity_of(request)).filter(left_at=None).order_by("name"),
         "sites": sites[:SITES_SHOWN],

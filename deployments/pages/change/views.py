@@ -24,6 +24,7 @@ from deployments.pages.change.forms import ServiceForm, forms_for, forms_sent, w
 from deployments.pages.change.review import Draft, gaps_in, lines_of, rebased
 from deployments.pages.editor import converted, problems_of
 from deployments.pages.rules.texts import text_difference
+from deployments.pages.tabs.head import Head
 from deployments.selectors import lacks_on, visible_to
 from deployments.version.selectors import ensemble_in
 from deployments.version.services import next_number
@@ -135,6 +136,7 @@ def deployment_versions(request: HttpRequest, pk: str) -> HttpResponse:
     readable = all(selectors.may_read(identity, one) for one in (before, after) if one)
     context = {
         "it": deployment,
+        "head": Head(request, deployment, "versions"),
         "page": page,
         "entries": selectors.entries_of(page.object_list),
         "numbers": list(versions.values_list("number", flat=True)),
@@ -179,8 +181,10 @@ def _review(
     told = refusal and (refusal.code == ABOVE_LIMIT or (refusal.code == CONFLICT and draft.overtaken))
     context = {
         "it": deployment,
+        "head": Head(request, deployment, "change", alone=True),
         "draft": draft,
         "plan": plan,
+        "rollback_to": asked.get("To"),
         "number": next_number(deployment),
         "difference": plan.difference,
         "lines": lines,
@@ -208,6 +212,7 @@ def _editor(
 ) -> HttpResponse:
     context = {
         "it": deployment,
+        "head": Head(request, deployment, "change", alone=True),
         "draft": draft,
         "source": draft.text,
         "forms": forms_for(draft.text) if forms is None else forms,

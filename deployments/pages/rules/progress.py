@@ -11,6 +11,8 @@ from deployments.rules import states
 from deployments.rules.events import EventKind
 
 STEPS = ("Preparing", "Bids", "Committing", "Provisioning", "Running")
+# The words of the steps on a page.
+TITLES = dict(zip(STEPS, ("Checking", "Finding a machine", "Reserving", "Starting", "Running"), strict=True))
 _REACHED: dict[str, int] = {
     states.PREPARING: 0,
     states.COMMITTING: 2,
@@ -39,6 +41,11 @@ class Step:
     state: str
     note: str = ""
     seconds: float | None = None
+
+    @property
+    def title(self) -> str:
+        """The words of the step on a page."""
+        return TITLES[self.name]
 
 
 def starts(created: datetime, bids_at: datetime | None, events: Sequence[Happened]) -> list[datetime | None]:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from dataclasses import dataclass, field
 from difflib import SequenceMatcher
+from os.path import commonprefix
 from typing import Final
 
 CONTEXT: Final = 3
@@ -12,6 +14,7 @@ LINE_MAX: Final = 400
 # The time of a comparison grows with the square of the lines. A longer stretch counts as replaced as a whole.
 COMPARED_MAX: Final = 3_000
 SAME, GONE, NEW, SKIPPED = "same", "gone", "new", "skipped"
+WORDS: Final = re.compile(r"[\w.${}-]+|.", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,12 +28,23 @@ class Hunk:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A line of a difference, with its numbers in both texts."""
+    """A line of a difference, with its numbers in both texts. `other` is the line that it replaces, or the reverse."""
 
     kind: str
     text: str = ""
     before: int | None = None
     after: int | None = None
+    other: str = field(default="", compare=False)
+
+    @property
+    def pieces(self) -> tuple[str, str, str]:
+        """The text before the words that differ from `other`, these words, and the rest."""
+        own, other = WORDS.findall(self.text), WORDS.findall(self.other)
+        begin = len(commonprefix([own, other]))
+        end = len(own) - len(commonprefix([own[begin:][::-1], other[begin:][::-1]]))
+        if not "".join(own[:begin] + own[end:]).strip():
+            return self.text, "", ""
+        return "".join(own[:begin]), "".join(own[begin:end]), "".join(own[end:])
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +73,16 @@ def text_difference(before: str, after: str) -> TextDifference:
         if hunk.start - CONTEXT > shown:
             rows.append(Row(SKIPPED))
         same(max(shown, hunk.start - CONTEXT), hunk.start)
-        rows += (Row(GONE, _short(old[n]), before=n + 1) for n in range(hunk.start, hunk.end))
-        rows += (Row(NEW, _short(line), after=n) for n, line in enumerate(hunk.lines, hunk.start + shift + 1))
+        gone, new = [_short(line) for line in old[hunk.start : hunk.end]], list(map(_short, hunk.lines))
+        paired = len(gone) == len(new)
+        rows += (
+            Row(GONE, line, before=hunk.start + n + 1, other=new[n] if paired else "")
+            for n, line in enumerate(gone)
+        )
+        rows += (
+            Row(NEW, line, after=hunk.start + shift + n + 1, other=gone[n] if paired else "")
+            for n, line in enumerate(new)
+        )
         at, shift = hunk.end, shift + len(hunk.lines) - (hunk.end - hunk.start)
     if hunks:
         same(at, min(at + CONTEXT, len(old)))

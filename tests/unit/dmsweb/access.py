@@ -151,9 +151,19 @@ TEAM_D: api/v1/allocations/(?P<pk>[/]+)/results/
 TEAM_V: api/v1/allocations/(?P<pk>[/]+)/logs/ api/v1/allocations/(?P<pk>[/]+)/samples/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ deployments/<str:pk>/
 TEAM_V: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ POST:deployments/<str:pk>/leave/
-TEAM_V: deployments/<str:owner>/<str:name>/
+TEAM_V: deployments/<owner:owner>/<str:name>/
 TEAM_V: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/
 TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
+TEAM_V: deployments/<owner:owner>/<str:name>/logs/ deployments/<owner:owner>/<str:name>/versions/
+TEAM_V: deployments/<owner:owner>/<str:name>/usage/ deployments/<owner:owner>/<str:name>/settings/
+TEAM_V: deployments/<owner:owner>/<str:name>/details/ deployments/<str:pk>/logs/ deployments/<str:pk>/usage/
+TEAM_V: deployments/<str:pk>/settings/ deployments/<str:pk>/details/ deployments/<str:pk>/head/
+TEAM_D: deployments/<owner:owner>/<str:name>/terminal/ deployments/<owner:owner>/<str:name>/files/
+TEAM_D: deployments/<owner:owner>/<str:name>/terminal/<str:allocation>/
+TEAM_D: deployments/<owner:owner>/<str:name>/files/<str:allocation>/ deployments/<str:pk>/terminal/
+TEAM_D: deployments/<str:pk>/files/
+TEAM_D: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
+OP: deployments/<owner:owner>/<str:name>/move/
 V: open/<str:name>/
 V: help/ help/<slug:name>/ help/file/<path:name>
 EVERYBODY: tls/allowed
@@ -244,8 +254,18 @@ SEE: api/v1/allocations/(?P<pk>[/]+)/attempts/ api/v1/allocations/(?P<pk>[/]+)/l
 SEE: api/v1/allocations/(?P<pk>[/]+)/samples/ api/v1/bid-requests/ api/v1/bid-requests/(?P<pk>[/.]+)/ api/v1/bids/
 SEE: api/v1/bids/(?P<pk>[/.]+)/ api/v1/deployments/ api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 SEE: api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/events/ api/v1/events/ api/v1/events/(?P<pk>[/.]+)/
-SEE: api/v1/events/export/ deployments/ deployments/<str:owner>/<str:name>/ deployments/<str:pk>/
+SEE: api/v1/events/export/ deployments/ deployments/<owner:owner>/<str:name>/ deployments/<str:pk>/
 SEE: deployments/<str:pk>/versions/ deployments/<str:pk>/stats/ deployments/<str:pk>/stats/series/ jobs/
+SEE: deployments/<owner:owner>/<str:name>/logs/ deployments/<owner:owner>/<str:name>/versions/
+SEE: deployments/<owner:owner>/<str:name>/usage/ deployments/<owner:owner>/<str:name>/settings/
+SEE: deployments/<owner:owner>/<str:name>/details/ deployments/<str:pk>/logs/ deployments/<str:pk>/usage/
+SEE: deployments/<str:pk>/settings/ deployments/<str:pk>/details/ deployments/<str:pk>/head/
+USE: deployments/<owner:owner>/<str:name>/terminal/ deployments/<owner:owner>/<str:name>/files/
+USE: deployments/<owner:owner>/<str:name>/terminal/<str:allocation>/
+USE: deployments/<owner:owner>/<str:name>/files/<str:allocation>/ deployments/<str:pk>/terminal/
+USE: deployments/<str:pk>/files/
+MANAGE: deployments/<owner:owner>/<str:name>/change/ deployments/<owner:owner>/<str:name>/rollback/<int:number>/
+OWNER: deployments/<owner:owner>/<str:name>/move/
 USE: /dms/node/deployment/open/token/list /dms/node/deployment/open/token/new /dms/node/deployment/open/token/revoke
 USE: /dms/node/allocation/exec /dms/node/deployment/open DELETE:api/v1/allocations/(?P<pk>[/]+)/files/
 USE: POST:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/

@@ -174,7 +174,7 @@ def path_of(scene: Scene, route: str) -> str:
     } | scene.keys
     kind = route.removeprefix("api/v1/").split("/")[0]
     route = "" if route == START else route
-    route = route.replace("<str:owner>/<str:name>", f"alice/{scene.deployment.name}")
+    route = route.replace("<owner:owner>/<str:name>", f"alice/{scene.deployment.name}")
     route = route.replace("<str:secret>", scene.invitation)
     path = re.sub(
         r"\(\?P<(\w+)>(?:[^()]|\((?:[^()]|\([^)]*\))*\))*\)|<(?:\w+:)?(\w+)>",

@@ -216,7 +216,7 @@ def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> N
     assert "back.db is to be restarted once lab answers again" in dms(control.restart, "wide", "db")
     told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
     assert "still running after 0 s" in told and "is to be stopped once lab answers again" in told
-    page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/").content.decode()
+    page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/details/").content.decode()
     assert "to be stopped: asked for by bob" in page and "has not confirmed the last change yet" in page
     assert dms(control.start, "wide", "db") == "starting back.db, once lab answers again\n"
 
@@ -244,12 +244,13 @@ def test_a_service_is_not_up_while_its_next_attempt_is_only_wished(moved: Moved,
 
 def test_pages_show_the_id_and_fold_the_replaced_instance_away(moved: Moved) -> None:
     alice, key = moved.people.client("alice"), moved.deployment.pk
-    page = alice.get(f"/deployments/{key}/").content.decode()
+    page = alice.get(f"/deployments/{key}/details/").content.decode()
     fold = page.partition('id="replaced"')[2].partition("</details>")[0]
     for words in ("here.web~1", moved.old.node.name, "is lost", f"/api/v1/allocations/{moved.id}~1/logs/"):
         assert words in fold
-    assert f'<option value="{moved.id}" ' in page
-    for path in ("/", f"/deployments/{key}/", f"/nodes/{moved.new.node_id}/", "/volumes/", "/jobs/"):
+    assert f'<option value="{moved.id}" ' in alice.get(f"/deployments/{key}/logs/").content.decode()
+    tabs = (f"/deployments/{key}/{tab}" for tab in ("", "logs/", "usage/", "details/"))
+    for path in ("/", *tabs, f"/nodes/{moved.new.node_id}/", "/volumes/", "/jobs/"):
         answer = alice.get(path)
         assert (answer.status_code, keys_in(answer.content)) == (200, []), path
 

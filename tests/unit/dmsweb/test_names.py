@@ -126,7 +126,7 @@ def test_rest_routes_and_pages_take_an_owner(people, make):
         assert get(f"/api/v1/deployments/{key}/").json()["id"] == row.pk
         assert get(f"/api/v1/deployments/{key}").json()["id"] == row.pk
         assert get(f"/api/v1/deployments/{key}/events/").json()["items"][0]["deployment_id"] == row.pk
-        assert get(f"/deployments/{key}/").url == f"/deployments/{row.pk}/"
+        assert get(f"/deployments/{key}/", follow=True).context["it"] == row
     assert get("/api/v1/deployments/events/?owner=charlie").json()["id"] == events.pk
     assert people.client("charlie").get("/deployments/bob/reports/").status_code == 404
 

@@ -125,7 +125,8 @@ def test_looking_at_deployments_takes_what_rest_asks_for(people):
     role_set("machines", ["/dms/node/deployment/info"])
     page = client.get(f"/deployments/{deployment.pk}/")
     assert page.status_code == 200
-    assert b"stats-now" not in page.content
+    assert b"/usage/" not in page.content and b"stats." not in page.content
+    assert client.get(f"/deployments/{deployment.pk}/usage/").status_code == 403
 
 
 def test_writes_take_only_post(people):

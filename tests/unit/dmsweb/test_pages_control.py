@@ -161,13 +161,13 @@ def test_an_allocation_is_restarted_and_stopped_from_its_page(people):
     deployment = running_service(people)
     client, path = people.client("bob"), f"/deployments/{deployment.pk}/"
     page = client.get(path).content.decode()
-    assert 'data-open="control-dialog" data-fill="here.one"' in page
-    answer = client.post(f"{path}allocation/", {"act": "restart", "allocation": "here.one"}, follow=True)
-    assert b"here.one is being restarted." in answer.content
+    assert 'data-open="control-dialog" data-fill="one"' in page
+    answer = client.post(f"{path}allocation/", {"act": "restart", "allocation": "one"}, follow=True)
+    assert b"one is being restarted." in answer.content
     row = deployment.allocations.get()
     assert (row.stopping, row.restart_why) == (True, "asked for by bob")
-    answer = client.post(f"{path}allocation/", {"act": "stop", "allocation": "here.one"}, follow=True)
-    assert b"here.one is being stopped." in answer.content
+    answer = client.post(f"{path}allocation/", {"act": "stop", "allocation": "one"}, follow=True)
+    assert b"one is being stopped." in answer.content
     row.refresh_from_db()
     assert (row.stopping, row.restart_why) == (True, "")
 
@@ -180,8 +180,7 @@ def test_an_ended_deployment_starts_again_from_its_page(people):
     assert deployment_advance(deployment.pk) == "Failed"
     assert f"{path}start/" in client.get(path).content.decode()
     answer = client.post(f"{path}start/", follow=True).content.decode()
-    assert "here.one of" in answer
-    assert "starts again." in answer
+    assert f"{deployment.name} starts again." in answer
     assert f"{path}start/" not in answer
     assert deployment.allocations.get().attempt == 2
 

@@ -104,16 +104,18 @@ def test_the_detail_shows_why_it_failed_with_numbers(people):
         request=asked, node=people.node, ensemble_node="gpu", verdict="refused", reasons=REASONS
     )
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for text in ("Why it failed", "no node can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
+    for text in ("Why it failed", "no machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
         assert text in page
-    assert "GPU memory is too small (141 GiB wanted, 80 GiB available)" in page
-    assert "Shut down" not in page
+    assert "stop-dialog" not in page
+    details = people.client("bob").get(f"/deployments/{deployment.pk}/details/").content.decode()
+    assert "GPU memory is too small (141 GiB wanted, 80 GiB available)" in details
 
 
-def test_the_detail_asks_a_constant_number_of_queries(people):
+@pytest.mark.parametrize("tab", ["", "details/"])
+def test_the_detail_asks_a_constant_number_of_queries(people, tab):
     deployment = people.deploy("bob", status="Running")
     client = people.client("bob")
-    path = f"/deployments/{deployment.pk}/"
+    path = f"/deployments/{deployment.pk}/{tab}"
 
     def add(number: int) -> None:
         instance_row(deployment, people.node, f"here.a{number}", type="task")
@@ -135,7 +137,7 @@ def test_a_shutdown_goes_through_the_door(people):
     answer = people.client("bob").post(f"/deployments/{deployment.pk}/shutdown/", follow=True)
     deployment.refresh_from_db()
     assert deployment.stopping or deployment.status in {"ShuttingDown", "Completed", "Failed"}
-    assert b"is being shut down" in answer.content
+    assert b"is stopping." in answer.content
     again = people.client("bob").post(f"/deployments/{deployment.pk}/shutdown/", follow=True)
     assert again.status_code == 200
 
@@ -255,7 +257,7 @@ def test_what_it_uses_is_on_its_page_and_not_for_strangers(people):
         granted={"cpu": {"cores": 0.5}, "ram": {"size": GIB}, "disk": {"size": GIB}},
     )
     path = f"/deployments/{deployment.pk}/"
-    assert "not measured yet" in people.client("bob").get(path).content.decode()
+    assert "not measured yet" in people.client("bob").get(f"{path}usage/").content.decode()
     now = timezone.now()
     for seconds, cpu in ((10, 0), (0, 10**9)):
         AllocationSample.objects.create(
@@ -342,7 +344,7 @@ def test_a_restart_is_shown_with_its_reason_and_every_attempt_can_be_read(people
 def test_the_timeline_shows_one_kind_and_can_be_exported(people):
     deployment = people.deploy("bob")
     record(deployment, "notice", "mind the gap")
-    path = f"/deployments/{deployment.pk}/"
+    path = f"/deployments/{deployment.pk}/details/"
     whole = people.client("bob").get(path).content.decode()
     assert "mind the gap" in whole and "submitted by" in whole
     one = people.client("bob").get(path, {"event": "notice"}).content.decode()

@@ -35,8 +35,8 @@ def spread(people: Any) -> Spread:
     return Spread(people)
 
 
-def page_of(spread: Spread, query: str = "", name: str = "bob") -> str:
-    answer = spread.people.client(name).get(f"/deployments/{spread.deployment.pk}/{query}")
+def page_of(spread: Spread, query: str = "", name: str = "bob", tab: str = "details/") -> str:
+    answer = spread.people.client(name).get(f"/deployments/{spread.deployment.pk}/{tab}{query}")
     assert answer.status_code == 200
     return str(answer.content.decode())
 
@@ -85,10 +85,10 @@ def test_the_ensemble_is_drawn_and_told_in_tables(spread: Spread) -> None:
 
 
 def test_nodes_of_other_sites_have_no_page_here(spread: Spread) -> None:
-    page = page_of(spread)
-    assert f"/nodes/{spread.node.pk}/" not in page
-    assert f"/nodes/{spread.people.node.pk}/" in page
-    assert "stops 2 allocations on 2 machines of 1 other site" in page.lower()
+    for page in (page_of(spread), page_of(spread, tab="")):
+        assert f"/nodes/{spread.node.pk}/" not in page
+        assert f"/nodes/{spread.people.node.pk}/" in page
+    assert "stops 2 services on 2 machines of 1 other site" in page.lower()
 
 
 def test_the_page_asks_no_more_for_more_sites(spread: Spread) -> None:
@@ -139,7 +139,7 @@ def test_a_job_says_whose_it_is_and_what_was_committed(spread: Spread, job: Depl
     ):
         assert text in words
     assert f"/peers/{spread.peer.pk}/" in page
-    assert "that orchestrates the deployment is informed" in page
+    assert "The site that has sent it is informed" in page
     assert "job of lab" in page
     assert "job of lab" in spread.people.client("alice").get("/jobs/").content.decode()
 
@@ -186,8 +186,9 @@ def test_a_job_that_a_chain_let_in_names_who_began_the_chain(spread: Spread, job
 def test_two_sites_of_one_name_are_told_apart_on_every_page(spread: Spread) -> None:
     other = site_known()
     words = page_of(spread)
-    for key in ("bids", "parts", "ensemble", "allocations"):
+    for key in ("bids", "parts", "ensemble", "instances"):
         assert f"(…{spread.peer.did[-6:]})" in section(words, key), key
+    assert f"(…{spread.peer.did[-6:]})" in section(page_of(spread, tab=""), "allocations")
     assert f"(…{other.did[-6:]})" not in section(words, "parts")
     listed = spread.people.client("bob").get("/deployments/").content.decode()
     assert f"rack-7 of lab (…{spread.peer.did[-6:]})" in listed
@@ -315,10 +316,10 @@ def test_an_offer_of_a_round_that_placed_nothing_is_not_on_its_way_any_more(spre
 
 
 def test_what_was_never_placed_has_no_usage_and_no_log(spread: Spread) -> None:
-    assert 'id="stats"' in page_of(spread) and "dms/log.js" in page_of(spread)
+    assert 'id="stats"' in page_of(spread, tab="usage/") and "dms/log.js" in page_of(spread, tab="logs/")
     spread.deployment.allocations.all().delete()
     Deployment.objects.filter(pk=spread.deployment.pk).update(status="Failed")
-    page = page_of(spread)
+    page = "".join(page_of(spread, tab=tab) for tab in ("", "logs/", "usage/"))
     assert 'id="stats"' not in page and 'id="log"' not in page and "dms/log.js" not in page
 
 
@@ -326,9 +327,10 @@ def test_what_a_lost_site_has_is_not_called_running_anywhere(spread: Spread) -> 
     client = spread.people.client("bob")
     assert "Not answering" not in page_of(spread) + client.get("/deployments/").content.decode()
     Part.objects.update(lost_at=timezone.now())
-    page = page_of(spread)
+    page = page_of(spread, tab="")
     words = section(page, "allocations")
-    assert "Not answering it ran when this site last heard from lab" in words and words.count("Running") == 1
+    assert "Not answering" in words and "it ran when this site last heard from lab" in words
+    assert words.count("Running") == 1
     assert words.count("Restart") == 1
     assert "Not answering" in page[page.index("<h1") : page.index("</h1>")]
     (row,) = client.get("/deployments/").context["listing"].rows
@@ -343,9 +345,8 @@ def test_a_large_ensemble_scrolls_in_its_place_and_long_ids_are_short(spread: Sp
     peer_id = "12D3KooWMZuwA9iZck4W1jpbvQrRSe38NTrL4un57NuYfR9xsvfw"
     reason = {"check": "peer", "message": "pinned to another peer", "needed": peer_id, "available": "none"}
     Deployment.objects.filter(pk=spread.deployment.pk).update(reasons=[reason], status="Failed")
-    page = page_of(spread)
-    assert "Nodes and edges of" not in page
-    words = section(page, "reasons")
+    assert "Nodes and edges of" not in page_of(spread)
+    words = section(page_of(spread, tab=""), "reasons")
     assert "12D3…svfw" in words and peer_id not in words
     spread.deployment.ensemble["V1"]["nodes"] |= {f"n{number}": {} for number in range(12)}
     Version.objects.update(ensemble=spread.deployment.ensemble)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.django_db
 def path(people):
     made = people.deploy("bob", status="Running")
     instance_row(made, people.node, status="running")
-    return f"/deployments/{made.pk}/terminal/here.hello/"
+    return "/deployments/bob/of-bob/terminal/hello/"
 
 
 def test_its_policy_takes_style_elements_with_the_nonce_of_this_answer_alone(people, path):
@@ -53,7 +53,7 @@ def test_strangers_find_nothing_and_who_may_not_hears_which_capability_it_needs(
     assert path in people.client("bob").get(deployment).content.decode()
     for token in Token.objects.filter(subject=people.identity("bob").did):
         revoke(token)
-    answer = people.client("bob").get(path)
+    answer = people.client("bob").get(path.replace("bob/of-bob", Allocation.objects.get().deployment_id))
     assert answer.status_code == 403
     assert EXEC in answer.content.decode()
     assert path not in people.client("bob").get(deployment).content.decode()

@@ -156,8 +156,9 @@ def test_no_page_has_the_value_of_a_secret(scene: Scene, pages: Pages) -> None:
     source = text(shop(service(environment=["KEY=${secret:KEY}"])))
     review = pages.post("change/", source=source, base=1).content.decode()
     pages.post("change/", 302, source=source, base=1, apply=1)
-    for page in (review, pages.get(), pages.get("change/"), pages.get("versions/")):
+    for page in (review, pages.get("settings/"), pages.get("change/"), pages.get("versions/")):
         assert "${secret:KEY}" in page and "open-sesame" not in page
+    assert "open-sesame" not in pages.get() + pages.get("details/")
 
 
 def test_the_move_page_offers_other_sites_to_those_who_see_them(scene: Scene, pages: Pages) -> None:

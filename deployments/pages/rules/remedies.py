@@ -1,0 +1,43 @@
+"""Chooses the button that most likely mends a failed deployment."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
+
+CHANGE: Final = "change"
+LOG: Final = "log"
+START: Final = "start"
+
+# The program has ended by itself, and only its log says why.
+_IN_THE_LOG: Final = frozenset({Cause.EXIT_CODE, Cause.UNHEALTHY, Cause.BUILD_FAILED, "health"})
+# Nothing is wrong with the deployment, so a second try may pass.
+_PASSING: Final = frozenset(
+    {
+        *OF_THE_MACHINE,
+        *ENDED_THERE,
+        Cause.KILLED,
+        Cause.GONE,
+        Cause.NODE_LOST,
+        Cause.REFUSED,
+        Cause.IDLE_GPUS,
+        Cause.ENGINE_UNREACHABLE,
+        Cause.REGISTRY_UNREACHABLE,
+    }
+)
+_CHANGES: Final[Mapping[str, str]] = {
+    Cause.OOM_KILLED: "Give it more memory",
+    Cause.DISK_LIMIT: "Give it more disk",
+    Cause.MAX_RUNTIME: "Give it more time",
+    Cause.IMAGE_MISSING: "Correct the image",
+}
+
+
+def remedy_for(checks: Iterable[str]) -> tuple[str, str]:
+    """Return the kind of remedy for the failed checks of a deployment, and the words for a change."""
+    # What fails only because its dependency has failed says nothing about the cause.
+    first = next((check for check in checks if check != Cause.DEPENDENCY_FAILED), "")
+    kind = LOG if not first or first in _IN_THE_LOG else START if first in _PASSING else CHANGE
+    return kind, _CHANGES.get(first, "Change")

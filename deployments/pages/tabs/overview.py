@@ -1,0 +1,186 @@
+"""The content of the tab Overview: a card for each service, the logs to follow, the latest activity, and the costs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from itertools import groupby
+from typing import Final
+
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.selectors import CURRENT_TURNS
+from deployments.ensemble.copies import services_of
+from deployments.ensemble.model import AllocationSpec, ResourceSpec, VolumeSpec
+from deployments.models import Allocation, AllocationSample, DeploymentEvent
+from deployments.pages.detail import LAUNCH, DeploymentPage
+from deployments.pages.rules.load import WINDOW_S, Load, Reading, load_of
+from deployments.price.services import prices_of
+from deployments.rules import states
+from deployments.rules.events import EventKind
+from deployments.version.selectors import readable
+from node.capability.rules.money import Money
+from node.machine.rules.resources import Resources
+
+MEASURED_MAX: Final = 50
+# Each followed log takes a thread of the site.
+FOLLOWED_MAX: Final = 4
+ACTIVITY_SHOWN: Final = 6
+# The steps of a start show these, and the tab Details lists them.
+INNER: Final = (EventKind.BID, EventKind.COMMIT, EventKind.PROGRESS)
+
+
+@dataclass(frozen=True, slots=True)
+class Port:
+    """A port of a service that a browser can open. `route` names the service in addresses."""
+
+    number: int
+    route: str
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceCard:
+    """A service or a task. `instances` has its copies and those that wait to take over; none before it is placed."""
+
+    name: str
+    task: bool
+    image: str
+    copies: int
+    instances: list[Allocation]
+    ports: list[Port]
+    volumes: list[VolumeSpec]
+    cores: Load
+    memory: Load
+    gpus: int
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """The price for an hour of the part that runs on one machine."""
+
+    machine: str
+    site: str
+    price: Money
+
+
+def cards_of(page: DeploymentPage, *, measured: bool) -> list[ServiceCard]:
+    """Return a card for each service and task, first those to open. Without `measured` they have only limits."""
+    ensemble = readable(page.deployment.version_id)
+    specs = services_of(ensemble) if ensemble else {}
+    service = {spec.name: name for name, listed in specs.items() for spec in listed}
+    groups: dict[str, list[Allocation]] = {} if page.allocations else {name: [] for name in specs}
+    for row in page.instances:
+        groups.setdefault(service.get(row.name) or getattr(row, "copy_of", "") or row.name, []).append(row)
+    running = [row.pk for row in page.allocations if row.status == Allocation.Status.RUNNING]
+    samples = _samples(running[:MEASURED_MAX]) if measured and running else {}
+    cards = [_card(page, name, specs.get(name, ()), rows, samples) for name, rows in groups.items()]
+    return sorted(cards, key=lambda card: not card.ports)
+
+
+def _samples(keys: Sequence[str]) -> dict[str, list[tuple[float, float | None, int]]]:
+    """Return the age, the percent of a core and the memory of the recent samples of each instance."""
+    now = timezone.now()
+    rows = AllocationSample.objects.filter(allocation__in=keys, at__gte=now - timedelta(seconds=WINDOW_S))
+    found: dict[str, list[tuple[float, float | None, int]]] = {key: [] for key in keys}
+    for key, at, cpu, ram in rows.values_list("allocation_id", "at", "cpu_percent", "ram_used_bytes"):
+        found[key].append((max(0.0, (now - at).total_seconds()), cpu, ram))
+    return found
+
+
+def _card(
+    page: DeploymentPage,
+    name: str,
+    specs: Sequence[AllocationSpec],
+    instances: list[Allocation],
+    samples: Mapping[str, Sequence[tuple[float, float | None, int]]],
+) -> ServiceCard:
+    copies = [row for row in instances if row.current]
+    running = [row.pk for row in copies if row.status == Allocation.Status.RUNNING]
+    # A sum over some of the copies would look like little use.
+    known = running if all(key in samples for key in running) else []
+    cpu = [Reading(key, age, used) for key in known for age, used, _ in samples[key] if used is not None]
+    ram = [Reading(key, age, used) for key in known for age, _, used in samples[key]]
+    granted = [row.resources for row in copies if row.granted]
+    wanted: Sequence[Resources | ResourceSpec] = granted if granted else [spec.resources for spec in specs]
+    fresh_s = NUMBERS.allocation_sample_s * CURRENT_TURNS
+    spec = specs[0] if specs else None
+    params = spec.execution.params if spec else {}
+    return ServiceCard(
+        name=name,
+        task=(copies[0].type if copies else spec.type if spec else "") == "task",
+        image=str(params.get("image") or ("its own build" if params.get("build") else "")),
+        copies=len(copies) or len(specs),
+        instances=instances,
+        ports=[Port(one.port, one.route) for one in page.web_pages if one.service == name],
+        volumes=[one for one in spec.volumes if not one.unnamed] if spec else [],
+        cores=load_of(cpu, sum(one.cpu_centicores for one in wanted), fresh_s),
+        memory=load_of(ram, sum(one.ram_bytes for one in wanted), fresh_s),
+        gpus=sum(len(one.gpus) for one in wanted),
+    )
+
+
+def followed_of(page: DeploymentPage, cards: Sequence[ServiceCard]) -> list[Allocation]:
+    """Return the copies whose last lines the tab shows: failed ones first, then one of each service."""
+    ranked = [
+        (row.status != Allocation.Status.FAILED, number, row)
+        for card in cards
+        for number, row in enumerate(card.instances)
+        if row.current and row.node.site not in page.lost_sites
+    ]
+    return [row for *_, row in sorted(ranked, key=lambda one: one[:2])[:FOLLOWED_MAX]]
+
+
+@dataclass(frozen=True, slots=True)
+class Happening:
+    """One line of the latest activity."""
+
+    event: DeploymentEvent
+    icon: str
+    colour: str
+
+
+def activity_of(page: DeploymentPage) -> list[Happening]:
+    """Return the latest events that matter to a person, the newest first."""
+    told = [
+        event
+        for event in reversed(page.events)
+        if event.kind not in INNER and not ("from" in event.data and event.data.get("to") in LAUNCH)
+    ]
+    # The failure of a deployment repeats the words of its service's failure.
+    once = [next(same) for _, same in groupby(told, key=lambda event: event.text)]
+    return [Happening(event, *_look(event)) for event in once[:ACTIVITY_SHOWN]]
+
+
+def _look(event: DeploymentEvent) -> tuple[str, str]:
+    state = str(event.data.get("to") or event.data.get("status") or event.data.get("health") or "").lower()
+    if state in (states.FAILED.lower(), "unhealthy"):
+        return "circle-x", "red"
+    if state in ("running", "completed", "healthy"):
+        return "circle-check", "green"
+    looks = {
+        EventKind.UPDATE: ("history", "blue"),
+        EventKind.RECOVERY: ("refresh", "orange"),
+        EventKind.RESULTS: ("download", "green"),
+        EventKind.EXEC: ("terminal-2", "grey"),
+        EventKind.PUBLISH: ("world", "grey"),
+        EventKind.QUEUE: ("clock", "grey"),
+        EventKind.SHUTDOWN: ("player-stop", "grey"),
+        EventKind.START: ("player-play", "grey"),
+    }
+    return next((look for kind, look in looks.items() if kind == event.kind), ("info-circle", "grey"))
+
+
+def costs_of(page: DeploymentPage) -> list[Cost]:
+    """Return the price of each placed part; nothing if all of it is free."""
+    ensemble = readable(page.deployment.version_id)
+    prices = prices_of(page.deployment, ensemble) if ensemble and page.costs_money else {}
+    nodes = {row.ensemble_node: row.node for row in page.allocations}
+    return [
+        Cost(nodes[name].name, page.site_names.get(nodes[name].site, ""), price)
+        if name in nodes
+        else Cost("a standby", "", price)
+        for name, price in prices.items()
+        if price is not None
+    ]

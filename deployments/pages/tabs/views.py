@@ -1,0 +1,187 @@
+"""The views of a deployment's tabs. Versions is in `deployments.pages.change`."""
+
+from __future__ import annotations
+
+import secrets
+
+from django.contrib.auth.decorators import login_required
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import reverse
+from django.views.decorators.csrf import ensure_csrf_cookie
+from django.views.decorators.http import require_http_methods, require_safe
+
+from capabilities.caller import address_of, identity_of
+from deployments.allocation.requests import allocation_or_404
+from deployments.allocation.views import STATS, figures
+from deployments.browse.services import Place
+from deployments.browse.views import files_page
+from deployments.consent.views import banner_of
+from deployments.exec.services import EXEC
+from deployments.models import Deployment
+from deployments.pages.allowances import lacking_in, names_allowance
+from deployments.pages.tabs.addresses import INFO
+from deployments.pages.tabs.head import PATHS, Head
+from deployments.pages.tabs.overview import activity_of, cards_of, costs_of, followed_of
+from deployments.rules import states
+from deployments.selectors import lacks_on, visible_to
+from deployments.services.succession import succession_of
+from deployments.version.selectors import readable
+from node.actors import invocation
+from node.machine.selectors import WINDOWS
+from node.pages.requests import demand
+from node.selectors import SEES_PEERS
+
+# The tabs whose pages fetch only their head again: each request of theirs would reach into a container or plan.
+APART = ("terminal", "files", "change", "settings")
+
+
+def _head(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
+    """Return the head of a tab of a deployment on which the person may invoke `paths`."""
+    demand(request, INFO, *paths)
+    identity = identity_of(request)
+    rows = visible_to(identity).select_related("owner", "orchestrator", "team__organisation")
+    deployment: Deployment = get_object_or_404(rows, pk=pk)
+    for path in paths:
+        if why := lacks_on(identity, deployment, path):
+            raise PermissionDenied(f"This needs the capability {path} on {deployment.name}: {why}.")
+    return Head(request, deployment, tab, alone=alone)
+
+
+def _show(head: Head, template: str, **more: object) -> HttpResponse:
+    context = {"head": head, "it": head.deployment, "page": head.page} | more
+    return render(head.request, f"deployments/tabs/{template}.html", context)
+
+
+@require_safe
+@login_required
+def overview(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the state of a deployment with its reason, its services, its last lines and its latest activity."""
+    head = _head(request, pk, "overview")
+    deployment, page = head.deployment, head.page
+    lacking = []
+    if head.may.start and deployment.status == states.FAILED and names_allowance(deployment.reasons):
+        ensemble = readable(deployment.version_id)
+        lacking = lacking_in(request, ensemble, deployment.owner) if ensemble else []
+    consent = banner_of(request, deployment)
+    head.yields = bool(lacking or consent["awaited"] or (page.update and page.update.paused))
+    cards = cards_of(page, measured=head.may.stats)
+    return _show(
+        head,
+        "overview",
+        cards=cards,
+        followed=followed_of(page, cards),
+        activity=activity_of(page),
+        costs=costs_of(page),
+        lacking=lacking,
+        succession=succession_of(deployment, head.identity),
+        **consent,
+    )
+
+
+@require_safe
+@login_required
+def logs(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the log of one copy, with the tools to search and download it."""
+    return _show(_head(request, pk, "logs", PATHS["logs"]), "logs")
+
+
+@require_safe
+@login_required
+def usage(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show what the copies use now, and charts of one of them."""
+    head = _head(request, pk, "usage", STATS)
+    return _show(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS))
+
+
+@require_safe
+@login_required
+def settings(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show who may use the deployment, its text, and the ways to move, copy and end it."""
+    return _show(_head(request, pk, "settings"), "settings")
+
+
+@require_safe
+@login_required
+def details(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show ids, allocations, the whole timeline, the graph, the bids and the manifest."""
+    head = _head(request, pk, "details")
+    return _show(head, "details", sees_peers=invocation.may(head.identity, SEES_PEERS))
+
+
+@require_safe
+@login_required
+def head_alone(request: HttpRequest, pk: str) -> HttpResponse:
+    """Return only the head, which the pages of the tabs in `APART` fetch when the deployment changes."""
+    tab = request.GET.get("tab", "")
+    return _show(_head(request, pk, tab if tab in APART else APART[0], alone=True), "head")
+
+
+@require_safe
+@login_required
+def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
+    """Lead to the terminal of the first copy that runs, or say why there is none."""
+    head = _head(request, pk, "terminal", EXEC)
+    if rows := head.page.reachable:
+        return redirect(head.addresses.of("terminal", rows[0].name))
+    return _show(head, "no_terminal")
+
+
+@require_safe
+@login_required
+def first_files(request: HttpRequest, pk: str) -> HttpResponse:
+    """Lead to the files or results of the first copy that has any, or say why there are none."""
+    head = _head(request, pk, "files", EXEC)
+    if rows := head.page.with_files:
+        return redirect(head.files_of(rows[0]))
+    return _show(head, "no_files")
+
+
+@require_safe
+@login_required
+@ensure_csrf_cookie
+def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
+    """Show a terminal in the allocation to people who may run commands there."""
+    identity = identity_of(request)
+    found = allocation_or_404(identity, pk, allocation)
+    deployment = found.deployment
+    if not invocation.may(identity, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to open a terminal")
+    if why := lacks_on(identity, deployment, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {why}")
+    nonce = secrets.token_urlsafe(18)
+    head = Head(request, deployment, "terminal", alone=True)
+    response = _show(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC)
+    response.style_nonce = nonce  # type: ignore[attr-defined]
+    response.headers["Cache-Control"] = "no-store"
+    return response
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+@ensure_csrf_cookie
+def allocation_files(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
+    """Show the files of an allocation, and change them."""
+    identity = identity_of(request)
+    found = allocation_or_404(identity, pk, allocation)
+    deployment = found.deployment
+    if not invocation.may(identity, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to see files")
+    if why := lacks_on(identity, deployment, EXEC):
+        raise PermissionDenied(f"you need the capability {EXEC} to see these files: {why}")
+    place = Place(allocation=found, identity=identity, source="web", remote_addr=address_of(request))
+    return files_page(
+        request,
+        place,
+        "deployments/tabs/files.html",
+        head=Head(request, deployment, "files", alone=True),
+        it=deployment,
+        allocation=found,
+        post_to=reverse("allocation-files", args=[deployment.pk, found.name]),
+        content=f"/api/v1/allocations/{found.public_id}/files/content/",
+        upload_to=f"/api/v1{EXEC}",
+        ticket={"EnsembleID": deployment.pk, "AllocationName": str(found)},
+        command=f"{deployment.pk[:8]}/{found.name}",
+        changes=found.status == found.Status.RUNNING,
+    )

@@ -1,0 +1,48 @@
+"""Template tags for the pages of one deployment, which have its `head`."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from django import template
+from django.conf import settings
+
+from deployments.models import Allocation
+from deployments.pages.detail import DeploymentPage
+from deployments.pages.tabs.head import Head
+from dmsweb.proxy.rules.hosts import service_host, split
+
+register = template.Library()
+
+
+@register.simple_tag(takes_context=True)
+def address(context: dict[str, Any], route: str, *more: object) -> str:
+    """Return the address of one of the deployment's pages, with its name."""
+    head: Head = context["head"]
+    return head.addresses.of(route, *more)
+
+
+@register.simple_tag(takes_context=True)
+def files_address(context: dict[str, Any], allocation: Allocation) -> str:
+    """Return the address of an allocation's files, or of its results once it has ended."""
+    head: Head = context["head"]
+    return head.files_of(allocation)
+
+
+@register.filter
+def bare(text: object, page: DeploymentPage) -> str:
+    """Call the deployment's services by their own names in a sentence: `web` for `node1.web`."""
+    names = {str(row): row.name for row in page.instances}
+    return re.sub(r"(?<![\w./:-])[\w-]+\.[\w-]+", lambda found: names.get(found[0], found[0]), str(text))
+
+
+@register.simple_tag
+def web_host(head: Head) -> str:
+    """Return the host to which Open leads; empty if there is none for somebody who reaches the site as they do."""
+    if (found := head.web_address) is None:
+        return ""
+    at = head.request.get_host()
+    if found.domain:
+        return f"{found.domain}{split(at)[1]}"
+    return service_host(at, found.name, settings.DMS_APPS_DOMAIN) or ""

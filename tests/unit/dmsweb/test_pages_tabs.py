@@ -1,0 +1,222 @@
+"""The tabs of a deployment: addresses with its name, the one primary action, and the words of the first screen."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from html import unescape
+
+import pytest
+from django.utils import timezone
+
+from deployments.engine.advance import deployment_advance
+from deployments.models import AllocationSample, Deployment
+from deployments.pages.rules.load import Reading, load_of
+from deployments.pages.rules.texts import text_difference
+from deployments.rules.events import EventKind
+from deployments.services.timeline import record
+from node.actors import invocation
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+
+BROWSER = {"Accept": "text/html,*/*;q=0.8"}
+
+
+@pytest.fixture(autouse=True)
+def unmeasured(monkeypatch):
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+
+
+def named(people, name, owner="bob", **values):
+    row = people.deploy(owner, **values)
+    Deployment.objects.filter(pk=row.pk).update(name=name)
+    return row
+
+
+def running(people, kind="service", **more):
+    tree = world.ensemble({"web": world.allocation(kind, **more)}, metadata={"name": "shop"})
+    row = world.submit(people.node, people.identity("bob"), tree)
+    deployment_advance(row.pk)
+    for one in row.allocations.all():
+        world.started(one)
+    assert deployment_advance(row.pk) == "Running"
+    return row
+
+
+def ended(row, cause, *code):
+    world.ended(row.allocations.get(), cause, *code)
+    deployment_advance(row.pk)
+
+
+def opened(people, path, who="bob"):
+    """Return the address at which a browser ends, and the id of the deployment that it shows there."""
+    answer = people.client(who).get(path, headers=BROWSER, follow=True)
+    assert answer.status_code == 200
+    return (answer.redirect_chain or [(path,)])[-1][0], answer.context["it"].pk
+
+
+def main_of(people, row, tab=""):
+    page = people.client("bob").get(f"/deployments/{row.pk}/{tab}").content.decode()
+    return re.sub(r"<dialog.*?</dialog>", "", page[page.index("<main") : page.index("</main>")], flags=re.S)
+
+
+def words_of(html):
+    return " ".join(unescape(re.sub(r"<[^>]*>", " ", html)).split())
+
+
+def primary(people, row, tab=""):
+    found = re.findall(r'<(a|button) class="btn btn-primary"[^>]*>(.*?)</\1>', main_of(people, row, tab))
+    return [words_of(inner) for _, inner in found]
+
+
+@pytest.mark.parametrize("tail", ["", "logs/?of=web", "terminal/web/", "versions/", "change/", "details/"])
+def test_a_browser_is_led_from_the_id_to_the_name(people, tail):
+    row = running(people)
+    assert opened(people, f"/deployments/{row.pk}/{tail}") == (f"/deployments/bob/shop/{tail}", row.pk)
+
+
+def test_a_typed_name_or_the_beginning_of_an_id_leads_to_the_tab(people):
+    row = running(people)
+    for key in ("shop", row.pk[:8]):
+        assert opened(people, f"/deployments/{key}/usage/") == ("/deployments/bob/shop/usage/", row.pk)
+
+
+def test_a_reused_name_means_the_deployment_that_runs_and_the_ended_one_keeps_an_address(people):
+    old, new = named(people, "shop", status="Completed"), named(people, "shop", status="Running")
+    assert opened(people, f"/deployments/{old.pk}/") == (f"/deployments/bob/shop~{old.pk[:8]}/", old.pk)
+    assert opened(people, f"/deployments/{new.pk}/") == ("/deployments/bob/shop/", new.pk)
+
+
+def test_two_running_namesakes_are_told_apart_and_their_name_leads_to_the_list(people):
+    for row in (named(people, "shop", status="Running"), named(people, "shop", status="Running")):
+        assert opened(people, f"/deployments/{row.pk}/")[1] == row.pk
+    assert people.client("bob").get("/deployments/bob/shop/").url == "/deployments/"
+
+
+@pytest.mark.parametrize(
+    "name", ["new", "logs", "files", "stats", "a/b", "web, db", "..", "größe", "x~12345678"]
+)
+def test_every_name_has_an_address_that_leads_to_its_deployment(people, name):
+    row = named(people, name)
+    for tail in ("", "logs/"):
+        address, shown = opened(people, f"/deployments/{row.pk}/{tail}")
+        assert (address.startswith("/deployments/bob/"), shown) == (True, row.pk)
+
+
+def test_a_deployment_that_is_called_like_a_tab_is_found_by_its_name(people):
+    row = named(people, "logs")
+    assert opened(people, "/deployments/bob/logs/")[1] == row.pk
+
+
+def test_a_shared_deployment_has_its_owner_in_the_address_beside_an_own_namesake(people):
+    theirs, own = named(people, "shop"), named(people, "shop", "charlie")
+    for path in ("bob/shop", f"bob/shop~{theirs.pk[:8]}", theirs.pk):
+        assert people.client("charlie").get(f"/deployments/{path}/", headers=BROWSER).status_code == 404
+    share = {"ID": theirs.pk, "With": "charlie", "Level": "see"}
+    invocation.invoke(
+        identity=people.identity("bob"), path="/dms/node/deployment/share", payload=share, source="rest"
+    )
+    assert opened(people, f"/deployments/{theirs.pk}/", "charlie") == ("/deployments/bob/shop/", theirs.pk)
+    assert opened(people, "/deployments/shop/", "charlie") == ("/deployments/charlie/shop/", own.pk)
+    tabs = people.client("charlie").get("/deployments/bob/shop/").context["head"].tabs
+    assert [tab.title for tab in tabs] == ["Overview", "Logs", "Versions", "Usage", "Settings", "Details"]
+
+
+@pytest.mark.parametrize("tail", ["", "settings/", "change/", "rollback/1/", "terminal/web/"])
+def test_forms_and_live_updates_of_a_named_page_go_to_the_id(people, tail):
+    row = running(people)
+    client = people.client("bob")
+    page = client.get(f"/deployments/bob/shop/{tail}").content.decode()
+    main = page[page.index("<main") : page.index("</main>")]
+    for form in re.findall(r'<form[^>]*method="post"[^>]*>', main):
+        assert f'action="/deployments/{row.pk}/' in form
+    (live,) = re.findall(r'data-live-page="([^"]*)"', page)
+    assert live.startswith(f"/deployments/{row.pk}/")
+    assert b'id="deployment-head"' in client.get(live, headers={"X-Live": "1"}).content
+    assert client.post(f"/deployments/bob/shop/{tail}").status_code == 405
+
+
+def test_the_terminal_tab_opens_a_copy_that_runs_or_says_that_none_does(people):
+    row = running(people)
+    assert opened(people, "/deployments/bob/shop/terminal/")[0] == "/deployments/bob/shop/terminal/web/"
+    ended(row, "exit_code", 1)
+    assert "Nothing runs now" in main_of(people, row, "terminal/")
+    assert "There are no files to show" in main_of(people, row, "files/")
+
+
+def test_a_service_with_a_web_page_has_open_and_its_address(people, monkeypatch):
+    row = running(people)
+    assert primary(people, row) == []
+    ports = {row.allocations.get().pk: [80, 81]}
+    monkeypatch.setattr("deployments.pages.detail.PROBES.http_ports", lambda rows: ports)
+    assert (primary(people, row), primary(people, row, "settings/")) == (["Open"], ["Share it"])
+    page = people.client("bob").get(f"/deployments/{row.pk}/", headers={"Host": "localhost"})
+    assert b'data-copy="http://shop.localhost/"' in page.content
+
+
+@pytest.mark.parametrize(
+    ("cause", "remedy"),
+    [("exit_code", "Read the log"), ("oom_killed", "Give it more memory"), ("killed", "Start")],
+)
+def test_a_failed_deployment_has_the_remedy_of_its_cause(people, cause, remedy):
+    row = running(people)
+    ended(row, cause, 1)
+    assert primary(people, row) == [remedy]
+
+
+def test_a_stopped_deployment_has_start(people):
+    row = running(people)
+    people.client("bob").post(f"/deployments/{row.pk}/shutdown/")
+    deployment_advance(row.pk)
+    ended(row, "stopped")
+    assert primary(people, row) == ["Start"]
+
+
+def test_a_finished_task_has_its_results(people):
+    row = running(people, "task")
+    ended(row, "completed")
+    assert primary(people, row) == ["Read the log"]
+    record(row, EventKind.RESULTS, "left 1 file", allocation=row.allocations.get(), places=["/out/a.txt"])
+    assert primary(people, row) == ["Get results"]
+    results = "/deployments/bob/shop/files/web/?path=%2Fout"
+    assert results in main_of(people, row)
+    assert people.client("bob").get(f"/deployments/{row.pk}/files/").url == results
+
+
+def test_the_steps_show_only_while_it_starts(people):
+    starting = people.deploy("bob")
+    deployment_advance(starting.pk)
+    assert 'aria-current="step"' in main_of(people, starting)
+    assert 'aria-label="Steps"' not in main_of(people, running(people))
+
+
+def test_the_tabs_before_details_need_no_word_of_the_engine(people):
+    starting, row = people.deploy("bob"), running(people)
+    deployment_advance(starting.pk)
+    pages = [main_of(people, row, tab) for tab in ("", "logs/", "usage/")] + [main_of(people, starting)]
+    ended(row, "oom_killed", 137)
+    for page in (*pages, main_of(people, row)):
+        assert not re.findall(r"(?i)ensemble|allocation|orchestrat|commit|\bbid|here\.|did:", words_of(page))
+
+
+def test_a_card_sums_the_use_of_its_copies_against_their_limit(people):
+    row = running(people, replicas=2)
+    for one in row.allocations.all():
+        for age_s in (60, 0):
+            at = timezone.now() - timedelta(seconds=age_s)
+            AllocationSample.objects.create(allocation=one, at=at, cpu_percent=20.0, ram_used_bytes=50 << 20)
+    page = main_of(people, row)
+    assert (page.count("<article"), page.count("<polyline")) == (1, 2)
+    assert "Cores 0.4 of 1 " in words_of(page) and "Memory 100 MiB of 512 MiB" in words_of(page)
+
+
+def test_an_old_reading_is_not_shown_as_the_present_use():
+    assert load_of([Reading("a", 300, 5), Reading("a", 200, 9)], 10, fresh_s=35).used is None
+    load = load_of([Reading("a", 40, 0), Reading("a", 0, 10)], 10, fresh_s=35)
+    assert (load.used, load.near, load.curve) == (10, True, "0.0,27.0 100.0,1.0")
+
+
+def test_a_changed_line_marks_the_words_that_differ():
+    gone, new = text_difference("image: web:1.7\n", "image: web:1.8\n").rows
+    assert (gone.pieces, new.pieces) == (("image: web:", "1.7", ""), ("image: web:", "1.8", ""))
+    assert text_difference("a\n", "b\n").rows[0].pieces == ("a", "", "")
