@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import os
 import sys
 import tempfile
 import time
@@ -23,9 +24,9 @@ import docker
 from bench import deploy_one
 from bench.deploy_50 import COMMAND, CORES, COUNT, PATIENCE_S, RAM_MIB, THREADS
 from bench.deploy_one import IMAGE, _post, _wait
-from bench.nomad_agent import CORE_MHZ, Agent
+from bench.nomad_agent import CORE_MHZ, Agent, seconds_of
 from bench.result import Result
-from bench.site import BenchSite
+from bench.site import ROOT, BenchSite
 from bench.turns import in_turns
 
 DISK_MIB = 64
@@ -43,6 +44,7 @@ class Work:
     deployments: int
     each: int
     short: bool = False
+    cores: float = CORES
 
     @property
     def command(self) -> list[str]:
@@ -55,6 +57,10 @@ WORKS = (
     Work("nomad-50-apart", 1.0, 2, deployments=COUNT, each=1),
     Work("nomad-50-tasks", 1.0, 2, deployments=COUNT, each=1, short=True),
 )
+# The container in which commands run. Its cores are a limit only on the site, and a small one would slow the engine.
+AT_HAND = Work("commands", 0, 15, deployments=1, each=1, cores=1)
+# The seconds that our commands may take longer than Nomad's.
+LIST_MORE_S, EXEC_MORE_S = 0.15, 0.3
 # Submits a work whose containers have a mark, and takes it away at the end of the context.
 Submit = Callable[[Work, str], AbstractContextManager[None]]
 
@@ -66,7 +72,7 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
         "type": "task" if work.short else "service",
         "executor": "docker",
         "resources": {
-            "cpu": {"cores": CORES},
+            "cpu": {"cores": work.cores},
             "ram": {"size": f"{RAM_MIB}MiB"},
             "disk": {"size": f"{DISK_MIB}MiB"},
         },
@@ -74,7 +80,7 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
     }
     names = [f"work{number}" for number in range(work.each)]
     ensemble = {"allocations": dict.fromkeys(names, allocation), "nodes": {"here": {"allocations": names}}}
-    body = {"Ensemble": json.dumps(ensemble), "DeadlineSeconds": PATIENCE_S}
+    body = {"Ensemble": json.dumps(ensemble), "DeadlineSeconds": PATIENCE_S, "Name": mark}
     with ThreadPoolExecutor(THREADS) as pool:
         answers = list(pool.map(partial(_post, site, "/dms/node/deployment/new"), [body] * work.deployments))
     try:
@@ -94,7 +100,7 @@ def on_nomad(agent: Agent, work: Work, mark: str) -> Iterator[None]:
         "Name": "work",
         "Driver": "docker",
         "Config": {"image": IMAGE, "command": command, "args": arguments, "labels": [{MARK: mark}]},
-        "Resources": {"CPU": round(CORES * CORE_MHZ), "MemoryMB": RAM_MIB},
+        "Resources": {"CPU": round(work.cores * CORE_MHZ), "MemoryMB": RAM_MIB},
         "LogConfig": {"MaxFiles": 2},  # its usual ten would not fit the disk
     }
     group = {"Name": "work", "Count": work.each, "EphemeralDisk": {"SizeMB": DISK_MIB}, "Tasks": [task]}
@@ -129,9 +135,53 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
     return float(max(event["timeNano"] for event in events)) / 1e9 - begun
 
 
+def commands(site: BenchSite, agent: Agent, rounds: int = AT_HAND.rounds) -> list[Result]:
+    """Measure a list and `exec NAME true` of both command lines in turns, each from its start to its end."""
+    name = f"hand-{uuid.uuid4().hex[:8]}"
+    environment = os.environ | {"DMS_HOME": str(site.home)}
+    with on_site(site, AT_HAND, name), on_nomad(agent, AT_HAND, name):
+        _wait(site, name, {"Running"})
+        allocation = _running_on(agent, f"{name}-0")
+        pairs = (
+            ("nomad-list", LIST_MORE_S, ["ps"], ["job", "status"]),
+            ("nomad-exec", EXEC_MORE_S, ["exec", name, "true"], ["alloc", "exec", allocation, "true"]),
+        )
+        results = []
+        for figure, more_s, ours, theirs in pairs:
+            print(figure, file=sys.stderr, flush=True)
+            turns: dict[str, Callable[[], float]] = {
+                "ours": partial(seconds_of, [str(ROOT / "dms"), *ours], environment),
+                "Nomad": partial(agent.timed, *theirs),
+            }
+            results.append(Result.within(more_s, figure, *in_turns(rounds, turns), "s"))
+    _await_removal(name)
+    return results
+
+
+def _running_on(agent: Agent, job: str) -> str:
+    """Return the id of a job's allocation once it runs."""
+    limit = time.monotonic() + PATIENCE_S
+    while time.monotonic() < limit:
+        for allocation in agent.send("GET", [(f"/job/{job}/allocations", None)])[0]:
+            if allocation["ClientStatus"] == "running":
+                return str(allocation["ID"])
+        time.sleep(0.2)
+    raise TimeoutError(f"Nomad does not start {job}")
+
+
+def _await_removal(mark: str) -> None:
+    """Wait until the containers with this mark are gone. Nomad would leave its own behind if it ended now."""
+    limit = time.monotonic() + PATIENCE_S
+    with closing(docker.from_env()) as client:
+        while client.api.containers(all=True, filters={"label": f"{MARK}={mark}"}):
+            if time.monotonic() > limit:
+                raise TimeoutError(f"the containers of {MARK}={mark} remain")
+            time.sleep(0.2)
+
+
 def run() -> list[Result]:
     """Measure each work on both in turns; the floor is Nomad."""
-    results = []
+    results: list[Result] = []
     with (
         tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
         closing(docker.from_env()) as client,
@@ -142,6 +192,7 @@ def run() -> list[Result]:
         deploy_one.until_running(site)  # builds the image
         ways: dict[str, Submit] = {"ours": partial(on_site, site), "Nomad": partial(on_nomad, agent)}
         measure(client.api, WORKS[0], ways["Nomad"])  # its first start does not count either
+        results += commands(site, agent)
         for work in WORKS:
             print(work.name, file=sys.stderr, flush=True)
             turns = {who: partial(measure, client.api, work, submit) for who, submit in ways.items()}

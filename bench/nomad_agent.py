@@ -11,7 +11,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -24,6 +24,8 @@ from bench.swarm import APART
 START_S = 60.0
 API = "http://127.0.0.1:4646/v1"
 CORE_MHZ = 2000
+# The command must ask this agent, whatever NOMAD_ADDR or a proxy of the caller says.
+NO_SETTINGS = {"PATH": os.environ.get("PATH", os.defpath)}
 CLONE_NEWNET = 0x40000000
 # The empty line says that the namespace exists.
 BEGIN = 'ip link set lo up && echo && exec nomad agent -config "$0/agent.hcl" -data-dir "$0/data" >&2'
@@ -70,6 +72,17 @@ plugin "docker" {{
 """
 
 
+def seconds_of(command: list[str], environment: Mapping[str, str]) -> float:
+    """Return how long a command takes, which must succeed."""
+    begun = time.perf_counter()
+    done = subprocess.run(
+        command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False
+    )
+    if done.returncode:
+        raise RuntimeError(f"{' '.join(command)} has failed: {done.stderr.decode(errors='replace')}")
+    return time.perf_counter() - begun
+
+
 def _enter_network_of(pid: int) -> None:
     """Move the calling thread into the network namespace of a process."""
     with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
@@ -96,6 +109,10 @@ class Agent:
             return answer.json()
 
         return list(self._callers.map(send, requests))
+
+    def timed(self, *words: str) -> float:
+        """Return the seconds that `nomad WORDS` takes. It gets the namespace of the thread that starts it."""
+        return self._callers.submit(seconds_of, ["nomad", *words], NO_SETTINGS).result()
 
     def __enter__(self) -> Self:
         self._folder.mkdir()

@@ -10,7 +10,7 @@ from typing import Any
 class Result:
     """`ours` and `floor` in `unit`, and their ratio. `bar` is held against `ours`, or against `ratio`: `bar_on`.
 
-    A time or a rate depends on the machine, so it has a bar on its ratio, or none.
+    A time or a rate depends on the machine, so its bar follows the floor, or it has none.
     """
 
     name: str
@@ -25,6 +25,11 @@ class Result:
     def at_most(cls, times: float, name: str, ours: float, floor: float, unit: str) -> Result:
         """Return a result that passes up to `times` its floor."""
         return cls(name, ours, floor, unit, times, ours <= times * floor, "ratio")
+
+    @classmethod
+    def within(cls, more: float, name: str, ours: float, floor: float, unit: str) -> Result:
+        """Return a result that passes up to `more` above its floor."""
+        return cls(name, ours, floor, unit, floor + more, ours <= floor + more)
 
     @classmethod
     def at_least(cls, times: float, name: str, ours: float, floor: float, unit: str) -> Result:

@@ -23,6 +23,7 @@ from deployments.manifest import manifest_of
 from deployments.messages import PUBLIC_SAYS
 from deployments.models import (
     UNLISTED,
+    Allocation,
     Deployment,
     DeploymentEvent,
 )
@@ -66,6 +67,33 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
     )
     needed = serializers.SerializerMethodField()
     public = serializers.SerializerMethodField(help_text=PUBLIC_SAYS)
+
+    machines = serializers.SerializerMethodField(
+        help_text="The machines of its allocations: node, and site_name, which is empty for this site."
+    )
+    ports = serializers.SerializerMethodField(help_text="The public ports of its running allocations.")
+
+    def get_machines(self, row: Deployment) -> list[dict[str, str]]:
+        """Return the machines on which it runs, or has run last."""
+        places = sorted({(one.node__site, one.node__name) for one in self._placed.get(row.pk, ())})
+        return [{"node": node, "site_name": self._names.name(site)} for site, node in places]
+
+    def get_ports(self, row: Deployment) -> list[dict[str, Any]]:
+        """Return the ports that lead to it now."""
+        running = (one for one in self._placed.get(row.pk, ()) if one.status == Allocation.Status.RUNNING)
+        return [port for one in running for port in one.ports]
+
+    @cached_property
+    def _placed(self) -> dict[str, list[Any]]:
+        """The places of the serving instances of all rows of the page, or of the one row."""
+        keys = [row.pk for row in getattr(self.parent, "instance", None) or [self.instance]]
+        rows = Allocation.objects.filter(deployment__in=keys, current=True).order_by("name")
+        found: dict[str, list[Any]] = {}
+        for one in rows.values_list(
+            "deployment_id", "node__site", "node__name", "status", "ports", named=True
+        ):
+            found.setdefault(one.deployment_id, []).append(one)
+        return found
 
     def get_public(self, row: Deployment) -> list[dict[str, Any]]:
         """Return its publications."""
@@ -134,6 +162,8 @@ class DeploymentSerializer(serializers.ModelSerializer[Deployment]):
             "reason",
             "needed",
             "public",
+            "machines",
+            "ports",
             "only_tasks",
             "attempt",
             "metadata",

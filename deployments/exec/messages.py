@@ -26,7 +26,8 @@ class ExecOptions(Message):
     attach: bool = Field(
         False,
         alias="Attach",
-        description="Run nothing: the input goes to the allocation's own process, which `stdin_once` lets wait for it.",
+        description="Run nothing: the input goes to the allocation's own process, which `stdin_once` lets wait for it. "
+        "With `TTY`, the session is the terminal of a container that has `tty` and `stdin_open`.",
     )
     files: Act = Field(
         "",

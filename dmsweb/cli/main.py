@@ -5,6 +5,7 @@ A verb's module is imported only when the verb runs, so that `--help` and each v
 
 from __future__ import annotations
 
+import gc
 import importlib
 import io
 import os
@@ -16,9 +17,10 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 
+from capabilities.rules.garbage_collection import ROUNDS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, EXIT_USAGE
-from dmsweb.cli.common.session import Session, apply, common_options
+from dmsweb.cli.common.session import Session, Verbs, add_output, apply, common_options
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -94,7 +96,19 @@ VERBS: dict[str, tuple[str, str]] = {
         "Set the price above which you are asked before something is deployed.",
     ),
     "get": ("dmsweb.cli.deployment.lists:get", "List deployments, allocations, nodes, bids or events."),
-    "ps": ("dmsweb.cli.deployment.services:ps", "List the services of a deployment."),
+    "ps": ("dmsweb.cli.deployment.services:ps", "List what runs, or the services of a deployment."),
+    "ls": ("dmsweb.cli.deployment.overview:ls", "List the newest deployments, also ended ones."),
+    "inspect": ("dmsweb.cli.familiar.verbs:inspect", "Print everything about deployments as JSON."),
+    "wait": ("dmsweb.cli.familiar.verbs:wait", "Wait for the end of deployments; print their exit codes."),
+    "rm": ("dmsweb.cli.deployment.control:rm", "Delete deployments; -f stops them first."),
+    "images": ("dmsweb.cli.deployment.image:listing", "List container images."),
+    "pull": ("dmsweb.cli.deployment.image:pull", "Pull an image in advance."),
+    "compose": (
+        "dmsweb.cli.familiar.compose:compose",
+        "Use the verbs of Docker Compose: up, down, ps, logs.",
+    ),
+    "version": ("dmsweb.cli.familiar.verbs:version", "Print the release of this command and of the site."),
+    "help": ("dmsweb.cli.familiar.verbs:help_", "Explain a verb."),
     "show": ("dmsweb.cli.deployment.show:show", "Show everything about one deployment."),
     "logs": ("dmsweb.cli.log.logs:logs", "Print the logs of a deployment's services."),
     "exec": ("dmsweb.cli.deployment.execute:execute", "Run a command inside a running allocation."),
@@ -189,39 +203,21 @@ VERBS: dict[str, tuple[str, str]] = {
 
 # The sections of `--help`, with the verbs of each.
 SECTIONS = {
-    "Start": "up down status doctor demo install upgrade uninstall backup restore completion",
-    "Deploy": "run deploy plan ask-above validate translate vm",
+    "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
+    "Deploy": "run deploy compose plan ask-above validate translate vm",
     "Change": "apply history rollback scale promote move",
-    "Look": "get ps show logs stats top queue",
-    "Control": "stop start restart share cancel shutdown delete prune",
+    "Look": "ps ls get show inspect logs wait stats top queue",
+    "Control": "stop start restart share cancel shutdown delete rm prune",
     "Use what runs": "exec cp open publish service-token forward",
-    "Keep": "volume image secret registry template",
+    "Keep": "volume image images pull secret registry template",
     "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow worker logger",
     "Other sites": "invite join peers",
     "People and rights": "login logout user role team cap key audit",
     "Build on it": "behaviors actor test bench testbed",
 }
 
-# People know these words from container engines and clusters.
-WORDS_OF_OTHER_TOOLS = {
-    **dict.fromkeys(("ls", "list", "deployments"), "get deployments"),
-    **dict.fromkeys(("nodes", "node", "machines"), "get nodes"),
-    **dict.fromkeys(("create", "submit"), "deploy"),
-    **dict.fromkeys(("rm", "remove"), "delete"),
-    "attach": "exec",
-    "describe": "show",
-    "events": "get events",
-    "images": "image list",
-    "inspect": "show",
-    "kill": "cancel",
-    "port-forward": "forward",
-    "pull": "image pull",
-    "secrets": "secret list",
-    "volumes": "volume list",
-}
 
-
-class LazyGroup(click.Group):
+class LazyGroup(Verbs):
     """A group that lists its commands from a table and imports a command's module when the command is called."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -240,15 +236,9 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Return the command. For an unknown name, raise a usage error that suggests the most similar verb."""
-        if args and args[0] not in VERBS and not args[0].startswith("-"):
-            from difflib import get_close_matches
-
-            known = WORDS_OF_OTHER_TOOLS.get(args[0])
-            close = [known] if known else get_close_matches(args[0], VERBS, n=1)
-            raise click.UsageError(
-                f"no verb {args[0]!r}" + (f"; did you mean {close[0]}?" if close else ""), ctx
-            )
+        """Return the command. Docker has its verbs also behind the word `container`."""
+        if args[:1] == ["container"] and args[1:]:
+            args = ["ps" if args[1] in ("ls", "list") else args[1], *args[2:]]
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -295,6 +285,9 @@ def cli(ctx: click.Context, /, **options: Any) -> None:
     apply(session, options)
 
 
+add_output(cli)
+
+
 def run(arguments: Sequence[str]) -> int:
     """Run the command line, print any refusal or usage error, and return the exit code."""
     session = Session(url=os.environ.get("DMS_URL", ""), token=os.environ.get("DMS_TOKEN", ""))
@@ -336,11 +329,17 @@ def _refused(session: Session, refusal: Refusal) -> int:
 
 def _usage(session: Session, arguments: Sequence[str], fault: click.UsageError) -> int:
     hint = f"see `{fault.ctx.command_path} --help`" if fault.ctx else "see `dms --help`"
+    detail = fault.format_message()
+    if isinstance(fault, click.NoSuchOption) and fault.ctx:
+        from dmsweb.cli.familiar.hints import INSTEAD
+
+        typed = f"{fault.ctx.command_path} {fault.option_name}".removeprefix("dms ")
+        detail = f"no option {fault.option_name}; {INSTEAD[typed]}" if typed in INSTEAD else detail
     document = {
         "type": "urn:dms:problem:usage",
         "title": "wrong usage",
         "status": 400,
-        "detail": fault.format_message(),
+        "detail": detail,
         "hint": hint,
     }
     if session.json or "--json" in arguments:
@@ -366,4 +365,7 @@ def main() -> NoReturn:
         if isinstance(stream, io.TextIOWrapper):
             # A name with a letter that the locale lacks must not end the command: a question mark replaces it.
             stream.reconfigure(errors="replace")
-    raise SystemExit(run(sys.argv[1:]))
+    gc.set_threshold(*ROUNDS)
+    code = run(sys.argv[1:])
+    gc.freeze()  # Python would search all loaded modules for garbage before it ends
+    raise SystemExit(code)

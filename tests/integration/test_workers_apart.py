@@ -396,7 +396,8 @@ def test_a_shutdown_does_not_wait_for_a_machine_that_is_lost(bed: Bed, window: V
     bed.cli("kill", machine.name)
     wait_for(lambda: node_of(bed, machine.name)["state"] == "node lost", what="its loss", timeout_s=60)
     ended = bed.sites[0].cli("shutdown", key, "--wait", check=False)
-    assert (ended.returncode, ended.stdout) == (4, f"asked to stop, {machine.name} not reached yet\n")
+    assert ended.returncode == 4
+    assert ended.stdout.endswith(f" is asked to stop, {machine.name} not reached yet\n")
     assert bed.sites[0].json("show", key)["status"] == "Completed"
     assert ledger(bed, machine.name) == 0
     bed.cli("start", machine.name)

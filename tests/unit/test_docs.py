@@ -11,6 +11,7 @@ import click
 import pytest
 
 from capabilities.rules.numbers import Numbers
+from dmsweb.cli.common.command_line import WithCommand
 from dmsweb.cli.main import cli
 from dmsweb.manual.references import references
 from dmsweb.manual.references.variables import GROUPS
@@ -63,8 +64,12 @@ def test_commands_exist(page: Path) -> None:
     context = click.Context(cli)
     for line in COMMAND.findall(page.read_text(encoding="utf-8")):
         command: click.Command = cli
-        for word in line.split():
+        for at, word in enumerate(line.split()):
             if word == "--":
+                break
+            if isinstance(command, WithCommand):  # the options of the command that it runs are not its own
+                own = command.split(context, line.split()[at:])
+                assert not own.unknown, f"./dms{line}: {command.name} lacks one of {own.options}"
                 break
             if isinstance(command, click.Group) and WORD.match(word):
                 found = command.get_command(context, word)

@@ -74,8 +74,10 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
         read_only=True, allow_null=True, default=None, help_text="The service as whose copy it was placed."
     )
     owner = serializers.CharField(source="owner.did", read_only=True)
+    owner_name = serializers.CharField(source="owner.name", read_only=True)
     node = serializers.CharField(source="node.name", read_only=True)
     deployment_id = serializers.CharField(read_only=True)
+    deployment_name = serializers.CharField(source="deployment.name", read_only=True)
     site = serializers.CharField(
         source="node.site",
         read_only=True,
@@ -123,8 +125,10 @@ class AllocationSerializer(serializers.ModelSerializer[Allocation]):
             "replaces",
             "version",
             "deployment_id",
+            "deployment_name",
             "job_of",
             "owner",
+            "owner_name",
             "node",
             "site",
             "site_name",

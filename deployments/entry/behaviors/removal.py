@@ -83,6 +83,7 @@ class PruneResponse(Message):
 
     ok: bool = Field(True, alias="OK")
     deployments: list[str] = Field(alias="Deployments")
+    names: dict[str, str] = Field(default_factory=dict, alias="Names", description="Their names, by id.")
     total: int = Field(alias="Total")
     volumes: list[str] = Field(
         default_factory=list,
@@ -166,7 +167,8 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
         rows = rows.filter(owner=call.invoker)
     if request.before:
         rows = rows.filter(completed_at__lt=point("Before", request.before, call.now))
-    keys = list(rows.order_by("completed_at", "pk").values_list("pk", flat=True))
+    named = list(rows.order_by("completed_at", "pk").values_list("pk", "name"))
+    keys = [key for key, _ in named]
     volumes = going_with(rows)[:SHOWN]
     total = len(keys) if request.dry_run else deployments_delete(keys, actor=call.invoker.did)
-    return PruneResponse(deployments=keys[:SHOWN], total=total, volumes=volumes)
+    return PruneResponse(deployments=keys[:SHOWN], names=dict(named[:SHOWN]), total=total, volumes=volumes)

@@ -23,7 +23,7 @@ from dmsweb.cli.change.following import (
 )
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, Output, moment, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import deployment_argument, meant
+from dmsweb.cli.deployment.project import called, deployment_argument, meant
 from dmsweb.cli.deployment.waiting import rest
 from node.pages.rules.states import word_of
 
@@ -97,7 +97,8 @@ def promote(session: Session, deployment: str, wait: bool, timeout: float) -> No
     if wait:
         follow(session, result, timeout, told)
     else:
-        session.show(result, lambda out: out.line(f"the update to version {answer['Version']} goes on"))
+        said = f"the update of {called(session, key)} to version {answer['Version']} goes on"
+        session.show(result, lambda out: out.line(said))
 
 
 def update_cancelled(session: Session, deployment: str, wait: bool, timeout: float) -> bool:
@@ -118,7 +119,7 @@ def update_cancelled(session: Session, deployment: str, wait: bool, timeout: flo
         document = session.get(f"/deployments/{key}/")
     words = f"{'going back to' if document['update'] else 'back at'} version {answer['Version']}"
     session.show(
-        answer, lambda out: out.line(f"{words}; the deployment keeps running until {DMS} stop {key[:8]}")
+        answer, lambda out: out.line(f"{words}; {document['name']} keeps running until {DMS} stop {key[:8]}")
     )
     if wait and document["update"]:
         session.exit(EXIT_TIMED_OUT)

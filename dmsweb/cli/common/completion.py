@@ -28,3 +28,8 @@ def deployment_names(ctx: click.Context, param: click.Parameter, incomplete: str
         return []
     names = [row["name"] for row in rows] + [f"{row['owner_name']}/{row['name']}" for row in rows if slash]
     return [name for name in dict.fromkeys(names) if name.startswith(incomplete)]
+
+
+deployments_argument = click.argument(
+    "deployments", nargs=-1, required=True, metavar="DEPLOYMENT...", shell_complete=deployment_names
+)

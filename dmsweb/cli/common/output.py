@@ -6,9 +6,12 @@ import json
 import os
 import re
 import sys
+import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
+
+from dmsweb.cli.common.listing import WIDTH, fitted
 
 EXIT_DONE = 0
 EXIT_FAILED = 1
@@ -46,6 +49,9 @@ def moment(text: str) -> str:
 class Output:
     """Writes results to stdout, and messages to stderr."""
 
+    # Lists keep their full width.
+    wide = False
+
     def json(self, document: Any) -> None:
         """Print one JSON document."""
         self._write_json(document, indent=2)
@@ -79,7 +85,7 @@ class Output:
             self.line("(none)")
             return
         if not sys.stdout.isatty():
-            self._aligned(found)
+            self.line("\n".join(_aligned([found.headers, *found.rows])))
             return
         from rich import box
         from rich.console import Console
@@ -94,11 +100,21 @@ class Output:
             shown.add_row(*(Text(clean(cell)) for cell in row))
         Console(no_color="NO_COLOR" in os.environ or None, highlight=False).print(shown)
 
-    def _aligned(self, found: Table) -> None:
-        rows = [[clean(cell).replace("\n", " ") for cell in row] for row in [found.headers, *found.rows]]
-        widths = [max(len(row[index]) for row in rows) for index in range(len(found.headers))]
-        for row in rows:
-            self.line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    def listing(self, found: Table, below: Sequence[Sequence[str]] = ()) -> None:
+        """Print a list without its empty columns, cut to the terminal's width or else to 100 columns.
+
+        `below` has for each row the sentences that stand below it, which are not cut.
+        """
+        if not found.rows:
+            self.line("(none)")
+            return
+        width = (sys.stdout.isatty() and os.get_terminal_size(sys.stdout.fileno()).columns) or WIDTH
+        head, *lines = _aligned(fitted([found.headers, *found.rows], None if self.wide else width))
+        self.line(head)
+        for line, sentences in zip(lines, below or [()] * len(lines), strict=True):
+            self.line(line)
+            for text in filter(None, sentences):
+                self.line(textwrap.fill(text, width, initial_indent="  ", subsequent_indent="    "))
 
     def problem(self, document: Mapping[str, Any]) -> None:
         """Print a problem document to stderr: its detail, each reason that adds something, and its hint."""
@@ -112,6 +128,12 @@ class Output:
                 self.log(f"  - {line}")
         if hint and not any(line.endswith(hint) for line in lines):
             self.log(f"  hint: {hint}")
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> list[str]:
+    cells = [[cell.replace("\n", " ") for cell in row] for row in rows]
+    widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
+    return ["  ".join(map(str.ljust, row, widths)).rstrip() for row in cells]
 
 
 def reason_line(reason: Any, said: str = "") -> str:

@@ -36,6 +36,7 @@ UTF8 = codecs.getincrementaldecoder("utf-8")
 # These verbs change the machine, not only the site.
 ROOTS = ("install", "upgrade", "uninstall", "testbed")
 OPTIONS = ("json", "home", "url", "token")
+ALIASES = {"ls": "list", "rm": "delete", "inspect": "show"}
 
 
 @dataclass(slots=True)
@@ -49,6 +50,8 @@ class Session:
     output: Output = field(default_factory=Output)
     # Python drops the exception if Ctrl-C arrives during a destructor. This flag keeps it for the next chunk.
     interrupted: bool = False
+    # After `compose`, this returns the name of the project, and the words of a verb name only its services.
+    project: Callable[[], str] | None = None
     _client: Client | None = None
     _decoders: dict[str, codecs.IncrementalDecoder] = field(default_factory=dict)
 
@@ -152,6 +155,46 @@ class Session:
         raise click.exceptions.Exit(code)
 
 
+class Verbs(click.Group):
+    """A group of verbs. It knows Docker's names for some, and says what to type in place of one that it lacks."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return the verb with this name, or None."""
+        return self.commands.get(cmd_name) or self.commands.get(ALIASES.get(cmd_name, ""))
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Return the verb and its words. An unknown name is a usage error."""
+        if args[0].startswith("-") or ctx.resilient_parsing or self.get_command(ctx, args[0]):
+            return super().resolve_command(ctx, args)
+        from dmsweb.cli.familiar.hints import no_verb
+
+        group = ctx.command_path.partition(" ")[2]
+        raise click.UsageError(no_verb(group, args[0], self.list_commands(ctx)), ctx)
+
+
+def _choose_output(ctx: click.Context, option: click.Parameter, value: str | None) -> None:
+    session = ctx.ensure_object(Session)
+    session.json |= value == "json"
+    session.output.wide |= value == "wide"
+
+
+def add_output(command: click.Command) -> None:
+    """Give a verb -o and --format, unless it has such an option or passes unknown ones on."""
+    spellings = ["--output", "-o", "--format"]
+    taken = {spelling for one in command.params for spelling in one.opts}
+    if taken.isdisjoint(spellings) and not command.context_settings.get("ignore_unknown_options"):
+        option = click.Option(
+            spellings,
+            type=click.Choice(["json", "wide"]),
+            expose_value=False,
+            callback=_choose_output,
+            help="json is --json, and wide cuts no cell of a list. A few verbs have a -o of their own.",
+        )
+        command.params.append(option)
+
+
 def _common(command: Callable[..., Any]) -> Callable[..., Any]:
     for option in (
         click.option(
@@ -212,6 +255,7 @@ def verb(
         make: Callable[[Callable[..., Any]], click.Command]
         make = click.command(name, cls=kind, help=help, short_help=help, **settings)
         command = make(_common(run))
+        add_output(command)
         if group is not None:
             group.add_command(command)
         return command
@@ -233,7 +277,7 @@ def verbs(name: str, *, help: str) -> click.Group:
         session = click.get_current_context().find_object(Session) or Session()
         apply(session, values)
 
-    return click.group(name, help=help, short_help=help)(_common(run))
+    return click.group(name, cls=Verbs, help=help, short_help=help)(_common(run))
 
 
 common_options = _common

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from typing import Any
 
@@ -11,16 +12,18 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.versions import update_cancelled
-from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.completion import deployment_names, deployments_argument
 from dmsweb.cli.common.options import Seconds
-from dmsweb.cli.common.output import EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
+from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import deployment_argument, meant, meant_with_services
+from dmsweb.cli.deployment.project import called, deployment_argument, meant, meant_with_services
 from dmsweb.cli.deployment.services import UNENDED, copies_of, deployment_and_services, instances
 from dmsweb.cli.deployment.waiting import TERMINAL, rest, tell_end
 from node.machine.rules.quantities import show_bytes
+from node.pages.rules.states import ACTIONS, word_of
 
 DELETE = "/dms/node/deployment/delete"
+NOT_ENDED = "deployment_not_ended"
 _wait = click.option("--wait", is_flag=True, help="Wait until it has ended.")
 _timeout = click.option(
     "--timeout", type=Seconds(0), default=120.0, help="With --wait: seconds to wait; then exit code 3."
@@ -53,7 +56,8 @@ def _stop(session: Session, deployment: str, wait: bool, timeout: float) -> None
     answer = session.call("/dms/node/deployment/shutdown", {"ID": deployment})
     if wait:
         _await_end(session, deployment, timeout, answer)
-    session.show(answer, lambda out: out.line(_ended_line(answer) if wait else "stopping"))
+    said = _ended_words(answer) if wait else ACTIONS["stop"].done
+    session.show(answer, lambda out: out.line(f"{called(session, deployment)} {said}"))
     if answer.get("Unreached"):
         session.exit(EXIT_UNKNOWN)
 
@@ -67,23 +71,25 @@ def _await_end(session: Session, deployment: str, timeout: float, answer: dict[s
         if time.monotonic() > began + timeout:
             session.show(answer, lambda out: None)
             session.output.log(
-                f"still {found['Status']} after {timeout:g} s; the shutdown continues: {DMS} show {deployment}"
+                f"{called(session, deployment)} is still {word_of(found['Status']).lower()} after {timeout:g} s; "
+                f"the stop continues: {DMS} show {deployment}"
             )
             session.exit(EXIT_TIMED_OUT)
         rest(began)
     answer |= {name: found[name] for name in ("Outcome", "Unreached") if name in found}
 
 
-def _ended_line(answer: dict[str, Any]) -> str:
+def _ended_words(answer: dict[str, Any]) -> str:
+    """Return what follows the name of a deployment that was stopped."""
     if names := answer.get("Unreached"):
-        return f"asked to stop, {', '.join(names)} not reached yet"
+        return f"is asked to stop, {', '.join(names)} not reached yet"
     words = {
-        "completed": "the deployment completed before it was stopped",
-        "failed": "the deployment failed; none of its allocations runs any more",
+        "completed": "has finished before it was stopped",
+        "failed": "has failed; nothing of it runs any more",
     }
     # Release 0.1 does not send the outcome.
     outcome = answer.get("Outcome") or "stopped"
-    return words.get(outcome, outcome)
+    return words.get(outcome, f"is {word_of(outcome).lower()}")
 
 
 @verb(
@@ -108,6 +114,41 @@ def delete(
 ) -> None:
     """Invoke /dms/node/deployment/delete."""
     deployment = meant(session, deployment)
+    answer = _delete(session, deployment, stops=stops, volumes=volumes, dry_run=dry_run, timeout=timeout)
+    session.show(answer, lambda out: None)
+
+
+@verb("rm", help="Delete deployments that have ended, as `delete` does. Their named volumes stay.")
+@deployments_argument
+@click.option("--force", "-f", is_flag=True, help="Stop those first that have not ended.")
+@click.option(
+    "--volumes", "-v", is_flag=True, expose_value=False, help="Has no effect: unnamed volumes always go."
+)
+@click.option(
+    "--timeout", type=Seconds(0), default=120.0, help="With --force: seconds to wait; then exit code 3."
+)
+def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: float) -> None:
+    """Delete each deployment, also after one was refused. With --json, `Deleted` and `Refused` have the answers."""
+    deleted, refused = [], []
+    for key in deployments:
+        try:
+            deleted.append(_delete(session, key, stops=force, volumes=False, dry_run=False, timeout=timeout))
+        except Refusal as refusal:
+            problem = refusal.problem()
+            if refusal.code == NOT_ENDED:
+                problem["hint"] = f"{DMS} rm -f {shlex.quote(key)} stops it first"
+            refused.append(problem)
+            session.output.problem(problem)
+    session.show({"Deleted": deleted, "Refused": refused}, lambda out: None)
+    if refused:
+        session.exit(EXIT_FAILED)
+
+
+def _delete(
+    session: Session, deployment: str, *, stops: bool, volumes: bool, dry_run: bool, timeout: float
+) -> dict[str, Any]:
+    """Delete a deployment, tell people what went with it, and return the site's answer."""
+    name = deployment if session.json else called(session, deployment)
     payload: dict[str, Any] = {"ID": deployment} | ({"WithVolumes": True} if volumes else {})
     if stops and not dry_run:
         # Nothing is stopped for somebody who may not delete it.
@@ -118,21 +159,21 @@ def delete(
             if refusal.code != "deployment_not_running":
                 raise
         else:
-            session.output.log(f"stopping {deployment}")
+            session.output.log(f"stopping {name}")
             _await_end(session, key, timeout, stopping)
     answer = session.call(DELETE, payload | ({"DryRun": True} if dry_run else {}))
     verb_form = "would be" if dry_run else "is"
 
-    def people(out: Output) -> None:
-        out.line(f"{answer['ID']} {verb_form} deleted; a short record of each allocation stays")
+    if not session.json:
+        out = session.output
+        out.line(f"{name} ({answer['ID'][:8]}) {verb_form} deleted; a short record of each allocation stays")
         for key in answer.get("OneOffs") or ():
             out.line(f"its one-off {key[:8]} {verb_form} deleted")
         _volumes_along(out, answer, verb_form)
         for one in answer.get("ItsVolumes") or ():
             fate = f"stays: {one['Spared']}" if one["Spared"] else f"{verb_form} deleted with its files"
             out.line(f"the volume {one['Name']} on {one['Node']} ({show_bytes(one['UsedBytes'])}) {fate}")
-
-    session.show(answer, people)
+    return answer
 
 
 def _volumes_along(out: Output, answer: dict[str, Any], verb_form: str) -> None:
@@ -163,7 +204,7 @@ def prune(session: Session, before: str, everything: bool, all_owners: bool, dry
 
     def people(out: Output) -> None:
         for key in answer["Deployments"]:
-            out.line(key)
+            out.line(f"{key}  {answer.get('Names', {}).get(key, '')}".rstrip())
         out.line(f"{answer['Total']} deployments {'would be' if dry_run else 'are'} deleted")
         _volumes_along(out, answer, "would be" if dry_run else "is")
 
@@ -191,7 +232,7 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
     told = _events(session, session.deployment(deployment)["id"]) if wait else 0
     answer = session.call("/dms/node/allocation/restart", payload)
     said = [
-        f"{name} {_asked(answer, 'restarted')}"
+        f"{_service(session, deployment, name)} {_asked(answer, 'restart')}"
         for name in answer.get("Restarted") or [answer["AllocationID"]]
     ]
     if wait:
@@ -212,11 +253,16 @@ def _events(session: Session, deployment_id: str) -> int:
     return int(session.get(f"/deployments/{deployment_id}/events/", limit=1)["total"])
 
 
-def _asked(answer: dict[str, Any], done: str) -> str:
+def _service(session: Session, deployment: str, allocation: str) -> str:
+    """Return `SERVICE of DEPLOYMENT` for the id of an allocation, or for `node.allocation`."""
+    return f"{allocation.partition('.')[2] or allocation} of {called(session, deployment)}"
+
+
+def _asked(answer: dict[str, Any], action: str) -> str:
     """Say what becomes of an allocation. Its site or node may get the wish only later."""
     if names := answer.get("Unreached"):
-        return f"is to be {done} once {', '.join(names)} answers again"
-    return f"is being {done}"
+        return f"will {action} once {', '.join(names)} answers again"
+    return ACTIONS[action].done
 
 
 @verb("stop", help="Stop a deployment, or some of its services; `start` starts it again.")
@@ -236,11 +282,15 @@ def stop(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -
         while (status := session.get(f"/allocations/{key}/")["status"]) in UNENDED:
             if time.monotonic() > began + timeout:
                 session.show(answer, lambda out: None)
-                session.output.log(f"still {status} after {timeout:g} s; {key} {_asked(answer, 'stopped')}")
+                session.output.log(
+                    f"still {word_of(status).lower()} after {timeout:g} s; "
+                    f"{_service(session, deployment, key)} {_asked(answer, 'stop')}"
+                )
                 session.exit(EXIT_TIMED_OUT)
             rest(began)
         answer.pop("Unreached", None)
-    said = [f"{one['AllocationID']} {'has ended' if wait else _asked(one, 'stopped')}" for one in answers]
+    fates = {one["AllocationID"]: "has ended" if wait else _asked(one, "stop") for one in answers}
+    said = [f"{_service(session, deployment, key)} {fate}" for key, fate in fates.items()]
     session.show(answer, lambda out: out.line("\n".join(said)))
 
 
@@ -271,14 +321,13 @@ def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, 
         raise click.UsageError(f"name the deployment to start; {DMS} up starts the site") from None
     payload = {"ID": deployment, "AllocationNames": copies_of(session, deployment, services)}
     answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
-    names = ", ".join(answer["Started"])
+    name, started = called(session, deployment), ", ".join(one.partition(".")[2] for one in answer["Started"])
+    said = f"starting {started} of {name}" if started else f"{name}: nothing of it has ended"
     if silent := answer.get("Unreached"):
-        names += f", once {', '.join(silent)} answers again"
+        said += f", once {', '.join(silent)} answers again"
     if not wait:
-        session.show(
-            answer, lambda out: out.line(f"starting {names}" if names else "nothing of it has ended")
-        )
+        session.show(answer, lambda out: out.line(said))
         return
-    session.output.log(f"starting {names}" if names else "nothing of it has ended")
+    session.output.log(said)
     # The steps of its earlier life are not those of this start.
     tell_end(session, answer["ID"], timeout, {}, _events(session, answer["ID"]))

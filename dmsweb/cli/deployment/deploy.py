@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import called
 from dmsweb.cli.deployment.reading import tell_volumes
 from dmsweb.cli.deployment.show import tell_placement, tell_public
 from dmsweb.cli.deployment.source import Source, source_options, text_of
@@ -113,9 +114,9 @@ def submit(
     if timeout is None:
         warnings += tell_placement(session, accepted.get("Warnings", []))
         answer = {"id": deployment_id, "status": "Preparing", "reason": "", "warnings": warnings} | told
+        progress = f"is submitted; {DMS} show {deployment_id[:8]} shows its progress"
         session.show(
-            answer,
-            lambda out: out.line(f"{deployment_id}\n{DMS} show {deployment_id[:8]} shows its progress"),
+            answer, lambda out: out.line(f"{deployment_id}\n{called(session, deployment_id)} {progress}")
         )
         return
     tell_end(session, deployment_id, timeout, {"warnings": warnings} | told)

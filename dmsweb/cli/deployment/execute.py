@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import shutil
 import sys
+from collections.abc import Sequence
 from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.command_line import MARK, Split, WithCommand, invoke, split_of
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant_with_services
 from dmsweb.cli.deployment.services import copies_of
@@ -19,27 +21,20 @@ EXEC = "/dms/node/allocation/exec"
 EXIT_OURS = 125
 
 
-class WithCommand(click.Command):
-    """A verb that takes another command after `--`, and leaves the words of that command unparsed."""
+class ExecCommand(WithCommand):
+    """The verb `exec`. Only the site knows whether its second word is an allocation or begins the command."""
 
-    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse only the words before the first `--`, and store the others in `ctx.meta["words"]`."""
-        own, words = args, []
-        if "--" in args:
-            cut = args.index("--")
-            own, words = args[:cut], args[cut + 1 :]
-        ctx.meta["words"] = words
-        return super().parse_args(ctx, own)
-
-    def collect_usage_pieces(self, ctx: click.Context) -> list[str]:
-        """Add `-- CMD...` to the usage line."""
-        return [*super().collect_usage_pieces(ctx), "[-- CMD...]"]
+    def split(self, ctx: click.Context, args: Sequence[str], names: int | None = None) -> Split:
+        """Take two names if `--` follows them, and otherwise one."""
+        both = super().split(ctx, args, names=2)
+        return both if names == 2 or (both.marked and not both.unknown) else super().split(ctx, args)
 
 
 @verb(
     "exec",
-    help=f"Run a command inside a running allocation: {DMS} exec web -- ls /. Without a command, start a shell.",
-    cls=WithCommand,
+    help=f"Run a command inside a running allocation: {DMS} exec web ls /. Without a command, start a shell. A second "
+    "word that names an allocation means that one; -- before the command settles it.",
+    cls=ExecCommand,
 )
 @deployment_argument
 @click.argument("allocation", default="")
@@ -77,23 +72,18 @@ def execute(
     user: str,
 ) -> None:
     """Invoke /dms/node/allocation/exec and run the session. Exit with 125 if dms fails, not the command."""
-    words: list[str] = click.get_current_context().meta["words"]
+    ctx = click.get_current_context()
+    typed = split_of(ctx)
     use_tty = (bool(tty) or (sys.stdin.isatty() and sys.stdout.isatty())) and not no_tty and not session.json
-    window = _window()
-    payload: dict[str, Any] = {
-        "Command": words,
-        "TTY": use_tty,
-        "Rows": window[0],
-        "Columns": window[1],
-    }
+    payload = {"Command": typed.command} | terminal_members(use_tty)
     if user:
         payload["User"] = user
-    if use_tty and os.environ.get("TERM", "") not in ("", "dumb", "unknown"):
-        payload["Term"] = os.environ["TERM"]
     try:
         from dmsweb.cli.deployment.terminal import carry
 
         deployment, names = meant_with_services(session, (deployment, allocation))
+        if typed.command and not (typed.marked or names) and _names_allocation(session, deployment, typed):
+            _again_with_allocation(ctx, typed)
         payload |= {"EnsembleID": deployment, "AllocationName": _one_of(session, deployment, names)}
         code = carry(session, session.call(EXEC, payload)["Path"], use_tty)
     except Refusal as refusal:
@@ -105,6 +95,40 @@ def execute(
     session.exit(code)
 
 
+def _names_allocation(session: Session, deployment: str, typed: Split) -> bool:
+    """Return whether the word after the deployment names one of its allocations, or a service with copies."""
+    try:
+        document = session.deployment(deployment)
+    except Refusal as refusal:
+        if refusal.status != 403:
+            raise
+        return len(typed.command) == 1  # a token may allow the behavior, and no list
+    specs, placed = document["ensemble"]["V1"]["allocations"], document["manifest"].get("allocations", {})
+    names = {*specs, *placed, *(spec.get("copy_of") for spec in specs.values())}
+    names |= {name for key, one in placed.items() for name in (key.partition(".")[2], one["id"])}
+    return typed.command[0].partition("~")[0] in names
+
+
+def _again_with_allocation(ctx: click.Context, typed: Split) -> None:
+    """Run the verb with the first word of the command as the allocation. More options may follow that word."""
+    assert isinstance(ctx.command, ExecCommand)
+    again = ctx.command.split(ctx, [*typed.names, *typed.options, *typed.command], names=2)
+    ctx.command.make_context(ctx.info_name, again.options, parent=ctx.parent)  # refuses wrong options
+    for option in ("--home", "--url", "--token"):
+        if again.values.get(option) != typed.values.get(option):
+            raise click.UsageError(f"write {option} before {again.names[-1]}, or end the options with --")
+    invoke("exec", [*again.names, *again.options, MARK, *again.command])
+
+
+def terminal_members(has_tty: bool) -> dict[str, Any]:
+    """Return the members of a request that describe this terminal."""
+    rows, columns = window()
+    members: dict[str, Any] = {"TTY": has_tty, "Rows": rows, "Columns": columns}
+    if has_tty and os.environ.get("TERM", "") not in ("", "dumb", "unknown"):
+        members["Term"] = os.environ["TERM"]
+    return members
+
+
 def _one_of(session: Session, deployment: str, names: tuple[str, ...]) -> str:
     """Return the allocation that the names mean. Of a service with copies, that is the first one that runs."""
     if len(names) > 1:
@@ -114,7 +138,7 @@ def _one_of(session: Session, deployment: str, names: tuple[str, ...]) -> str:
     return copies_of(session, deployment, names)[0] if names else ""
 
 
-def _window() -> tuple[int, int]:
+def window() -> tuple[int, int]:
     """Return the rows and columns of this terminal, or 24 x 80 without one."""
     for stream in (sys.stdout, sys.stdin, sys.stderr):
         try:

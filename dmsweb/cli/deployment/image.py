@@ -53,7 +53,7 @@ def listing(session: Session, node: str, search: str) -> None:
         if not rows:
             out.line(f"no images; the site pulls them for deployments, or in advance: {DMS} image pull NAME")
             return
-        out.table(table(["image", "size", "node", "brought by", "last used", "used by"], rows))
+        out.listing(table(["image", "size", "machine", "brought by", "last used", "used by"], rows))
         out.line(f"those that the site brought hold {size(answer['CountedBytes'])}; shared layers count once")
 
     session.show(answer, people)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from datetime import UTC, datetime
 from typing import Any
 
@@ -10,10 +11,16 @@ import click
 
 from capabilities.rules.times import point
 from deployments.rules.outcomes import Outcome
+from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.show import bid_row, round_of
+from dmsweb.cli.deployment.overview import SIZES, Item, cells_of
+from dmsweb.cli.deployment.show import bid_row, round_of, where
 from node.machine.rules.quantities import show_bytes
+from node.pages.rules.states import word_of
+
+# The time and the kind of an event leave so many of 100 columns. Its text goes on in the next line.
+EVENT_TEXT_WIDTH = 60
 
 
 def events(
@@ -55,8 +62,12 @@ def events(
     page = session.get(path, limit=limit, offset=offset, **params)
 
     def people(out: Output) -> None:
-        rows = [[moment(item["at"]), item["kind"], item["text"]] for item in page["items"]]
-        out.table(table(["at", "kind", "text"], rows))
+        rows = []
+        for item in page["items"]:
+            text = item["text"]
+            first, *more = [text] if out.wide else textwrap.wrap(text, EVENT_TEXT_WIDTH) or [""]
+            rows += [[moment(item["at"]), item["kind"], first], *(["", "", line] for line in more)]
+        out.listing(table(COLUMNS["events"], rows))
         out.line(f"{len(page['items'])} of {page['total']}")
 
     session.show(page, people)
@@ -65,35 +76,26 @@ def events(
 # The lists that can be limited to one deployment.
 OF_ONE = frozenset({"allocations", "bids", "events"})
 COLUMNS = {
-    "deployments": (
-        "id",
-        "name",
-        "status",
-        "outcome",
-        "public",
-        "job_of",
-        "queue_place",
-        "owner_name",
-        "cores",
-        "memory",
-        "reason",
-        "created_at",
-    ),
-    "allocations": (
-        "name",
-        "status",
-        "health",
-        "reason",
-        "executor",
-        "node",
-        "site_name",
-        "kept",
-        "deployment_id",
-    ),
-    "nodes": ("name", "state", "did", "draining_at", "last_seen_at"),
-    "bids": ("ensemble_node", "node", "site_name", "verdict", "cost", "terms", "why"),
+    "deployments": SIZES,
+    "allocations": ("name", "deployment", "id", "state", "owner", "machine", "executor", "kept", "note"),
+    "nodes": ("name", "state", "last seen", "did"),
+    "bids": ("for", "machine", "site", "verdict", "cost"),
     "events": ("at", "kind", "text"),
 }
+# The names that kubectl has for these lists.
+OTHER_NAMES = {
+    **dict.fromkeys(("deployment", "deploy", "all"), "deployments"),
+    **dict.fromkeys(("pods", "pod", "po", "services", "svc", "containers"), "allocations"),
+    **dict.fromkeys(("node", "machines"), "nodes"),
+}
+
+
+class Kind(click.Choice[str]):
+    """The name of a list, ours or that of another tool."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return our name."""
+        return super().convert(OTHER_NAMES.get(value, value), param, ctx)
 
 
 @verb(
@@ -101,7 +103,7 @@ COLUMNS = {
     help="List deployments, allocations, nodes, bids or events. With DEPLOYMENT, list the "
     "allocations, bids or events of that deployment.",
 )
-@click.argument("what", type=click.Choice(sorted(COLUMNS)))
+@click.argument("what", type=Kind(sorted(COLUMNS)))
 @click.argument("of", metavar="[DEPLOYMENT]", default="")
 @click.option(
     "--status", default="", help="Only this status; for deployments also an outcome, such as stopped."
@@ -160,35 +162,48 @@ def get(
     page = session.get(f"/{what}/", **{key: value for key, value in params.items() if value})
 
     def people(out: Output) -> None:
-        names = COLUMNS[what]
-        shape = {"bids": bid_row, "deployments": _deployment_row, "allocations": _allocation_row}.get(
-            what, dict
-        )
-        items = [shape(item) for item in page["items"]]
-        rows = [[_short(name, str(item.get(name) or "")) for name in names] for item in items]
-        out.table(table([name.replace("_", " ") for name in names], rows))
+        cells = {"deployments": cells_of, "allocations": _allocation, "nodes": _node, "bids": _bid}[what]
+        items = [cells(item) for item in page["items"]]
+        rows = [[item[name] for name in COLUMNS[what]] for item in items]
+        below = [item.get("below", "").splitlines() for item in items]
+        out.listing(table(COLUMNS[what], rows), below)
         out.line(f"{len(page['items'])} of {page['total']}")
 
     session.show(page, people)
 
 
-def _deployment_row(item: dict[str, Any]) -> dict[str, Any]:
-    """Add who may open it without a login, and the amounts that it needs. Earlier releases do not send them."""
-    item = item | {"public": ", ".join(sorted({one["access"] for one in item.get("public", ())}))}
-    needed = item.get("needed") or {}
-    if not needed:
-        return item
-    return item | {"cores": f"{needed['cpu_cores']:g}", "memory": show_bytes(needed["ram_bytes"])}
-
-
-def _allocation_row(item: dict[str, Any]) -> dict[str, Any]:
-    """Add the size of its kept container, and mark one that stands by. Earlier releases send neither."""
+def _allocation(item: Item) -> dict[str, str]:
+    """Return the cells of an allocation. Sites of earlier releases do not send all members."""
     size = item.get("kept_bytes")
-    status = "standby" if item.get("standing") == "standby" else item["status"]
-    return item | {"name": item["name"] + round_of(item), "status": status, "kept": size and show_bytes(size)}
+    return {
+        "name": item["name"] + round_of(item),
+        "deployment": item.get("deployment_name", ""),
+        "id": item["deployment_id"][:8],
+        "state": word_of(item.get("standing") or item["status"]),
+        "owner": item.get("owner_name", ""),
+        "machine": where(item),
+        "executor": item["executor"],
+        "kept": show_bytes(size) if size else "",
+        "note": "; ".join(filter(None, (item["health"], item["reason"]))),
+    }
 
 
-def _short(name: str, text: str) -> str:
-    if name.endswith("at"):
-        return moment(text)
-    return text[:8] if len(text) == 64 and text.isalnum() else text
+def _node(item: Item) -> dict[str, str]:
+    return {
+        "name": item["name"],
+        "state": word_of(item.get("state") or ""),
+        "last seen": age(item.get("last_seen_at")),
+        "did": item["did"],
+    }
+
+
+def _bid(item: Item) -> dict[str, str]:
+    bid = bid_row(item)
+    return {
+        "for": bid["ensemble_node"],
+        "machine": bid["node"] or "",
+        "site": bid["site_name"],
+        "verdict": word_of(bid["verdict"]),
+        "cost": bid["cost"],
+        "below": f"{bid['why']}\n{bid['terms']}",
+    }

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -15,6 +19,12 @@ from dmsweb.cli.common.session import Session
 if TYPE_CHECKING:
     from deployments.translate import Outline
 
+# The files that compose takes without -f, in this folder or the nearest one above.
+NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+DOTENV = ".env"
+ID_LENGTH = 64
+_ID = re.compile(r"[0-9a-f]{8,64}")
+
 deployment_argument = click.argument("deployment", default="", shell_complete=deployment_names)
 
 
@@ -22,11 +32,11 @@ def meant(session: Session, deployment: str) -> str:
     """Return `deployment`, or if it is empty the name under which `deploy` submits this folder's project."""
     if deployment:
         return deployment
-    project = _project(session)
+    if session.project is not None:
+        return session.project()
+    project = project_here(session)
     if project is None:
-        raise click.UsageError(
-            f"name the deployment, which {DMS} get deployments lists; this folder has no compose file"
-        )
+        raise click.UsageError(f"name the deployment, which {DMS} ls lists; this folder has no compose file")
     return project.name
 
 
@@ -34,25 +44,44 @@ def meant_with_services(session: Session, words: Sequence[str]) -> tuple[str, tu
     """Return the deployment and the services that `[DEPLOYMENT] [SERVICE...]` means.
 
     The first word is a service only if no deployment has that name, and this folder's project has such a service.
+    After `compose`, every word is a service.
     """
-    first, *others = [word for word in words if word] or [""]
+    given = tuple(filter(None, words))
+    if session.project is not None:
+        return session.project(), given
+    first, *others = given or [""]
     # An id or a name with a slash is no service, and costs neither a request nor the parser.
-    if first and len(first) < 64 and "/" not in first and not _exists(session, first):
+    if (
+        first
+        and len(first) < ID_LENGTH
+        and "/" not in first
+        and _may_be_here()
+        and not exists(session, first)
+    ):
         try:
-            project = _project(session)
+            project = project_here(session)
         except Refusal:
             project = None
         if project is not None and _is_service(first, project):
-            return project.name, (first, *others)
+            return project.name, given
     return meant(session, first), tuple(others)
 
 
-def _exists(session: Session, deployment: str) -> bool:
+def exists(session: Session, deployment: str) -> bool:
+    """Return False if the site says that it has no such deployment."""
     try:
         session.deployment(deployment)
     except Refusal as refusal:
         return refusal.status != 404
     return True
+
+
+def called(session: Session, deployment: str) -> str:
+    """Return the name for an answer about a deployment: the word that was typed, unless that is an id."""
+    if _ID.fullmatch(deployment):
+        with suppress(Refusal):  # a token may allow a behavior, and no list
+            return str(session.deployment(deployment)["name"])
+    return deployment
 
 
 def _is_service(word: str, project: Outline) -> bool:
@@ -62,7 +91,23 @@ def _is_service(word: str, project: Outline) -> bool:
     return name in project.services or (number.isdecimal() and service in project.services)
 
 
-def _project(session: Session) -> Outline | None:
+def project_here(session: Session) -> Outline | None:
+    """Return the compose project of this folder; None if it has none."""
+    if not _may_be_here():
+        return None
     from dmsweb.cli.deployment.source import outline_here  # it loads the parser, which takes time
 
     return outline_here(session)
+
+
+def _may_be_here() -> bool:
+    """Return whether anything here could name a compose file."""
+    if os.environ.get("COMPOSE_FILE") or os.environ.get("COMPOSE_ENV_FILES"):
+        return True
+    try:
+        folders = (Path(), *Path.cwd().parents)
+        return Path(DOTENV).is_file() or any(
+            (folder / name).is_file() for folder in folders for name in NAMES
+        )
+    except OSError:  # the folder is gone, or is another user's
+        return False

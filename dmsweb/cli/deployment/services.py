@@ -1,7 +1,8 @@
-"""`ps`: lists the services of a deployment. Other verbs find the copies of a service here."""
+"""`ps`: lists what runs, or the services of a deployment. Other verbs find the copies of a service here."""
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
@@ -11,10 +12,13 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
-from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.listing import WIDTH, age
+from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
-from dmsweb.cli.deployment.project import meant_with_services
+from dmsweb.cli.deployment.overview import PORTS, only_ids, print_deployments, state_word
+from dmsweb.cli.deployment.project import exists, meant_with_services, project_here
 from dmsweb.cli.deployment.show import health_of, ports_of, round_of, where
+from node.pages.rules.states import word_of
 
 Row = dict[str, Any]
 UNENDED = frozenset({"pending", "running", "standby"})
@@ -61,23 +65,41 @@ def copies_of(session: Session, deployment: str, names: Sequence[str]) -> list[s
     return list(dict.fromkeys(name for listed in found for name in listed))
 
 
-@verb("ps", help="List the services of a deployment; default: the compose project of this folder.")
+@verb(
+    "ps",
+    help="List the deployments that have not ended. With a deployment, or in the folder of a deployed compose "
+    "project, list its services.",
+)
 @deployment_and_services
-@click.option("--all", "-a", "everything", is_flag=True, help="Also list the instances that were replaced.")
-def ps(session: Session, words: tuple[str, ...], everything: bool) -> None:
-    """Print a line for each instance. With --json, the document is the deployment with its `allocations`."""
+@click.option("--all", "-a", "everything", is_flag=True, help="Also list what has ended or was replaced.")
+@only_ids
+def ps(session: Session, words: tuple[str, ...], everything: bool, quiet: bool) -> None:
+    """Print a line for each deployment or instance. With --json, a deployment has its `allocations`."""
+    if not words and session.project is None:
+        project = project_here(session)
+        if project is None or not exists(session, project.name):
+            print_deployments(session, PORTS, ended=everything, quiet=quiet)
+            return
+        words = (project.name,)
     deployment, names = meant_with_services(session, words)
     document = session.deployment(deployment)
-    rows = chosen(instances(session, document["id"], replaced=True), names)
-    rows = [row for row in rows if everything or row.get("current", True) or row["status"] in UNENDED]
+    placed = chosen(instances(session, document["id"], replaced=True), names)
+    rows = [row for row in placed if everything or row["status"] in UNENDED]
 
     def people(out: Output) -> None:
-        out.line(f"{document['name']}  {document['status']}  {document['reason']}".rstrip())
+        if quiet:
+            for row in rows:
+                out.line(row["id"])
+            return
+        said = (document["name"], state_word(document), f"of {document['owner_name']}", document["reason"])
+        out.line(textwrap.fill("  ".join(said), WIDTH, subsequent_indent="  "))
         if rows:
-            head = ["service", "version", "status", "", "health", "since", "on", "ports"]
-            out.table(table(head, [_cells(row) for row in rows]))
-        else:
+            head = ["service", "version", "state", "machine", "ports", "since", "note"]
+            out.listing(table(head, [_cells(row) for row in rows]))
+        if not placed:
             out.line(f"nothing is placed; {DMS} show {document['id'][:8]} says why")
+        elif ended := sum(row.get("current", True) for row in placed if row not in rows):
+            out.line(f"{ended} ended; {DMS} ps --all {document['id'][:8]} lists all")
 
     session.show(document | {"allocations": rows}, people)
 
@@ -85,13 +107,13 @@ def ps(session: Session, words: tuple[str, ...], everything: bool) -> None:
 def _cells(row: Row) -> list[str]:
     ended = row["status"] not in UNENDED
     detail = f"exit code {row['exit_code']}" if row["exit_code"] is not None else row["reason"]
+    notes = [detail] if ended else [row["progress"] or row.get("awaits", ""), health_of(row)]
     return [
         row["name"] + round_of(row),
         str(row.get("version", "")),
-        row.get("standing") or row["status"],
-        detail if ended else row["progress"] or row.get("awaits", ""),
-        "" if ended else health_of(row),
-        moment(row["ended_at"] or row["started_at"] or ""),
+        word_of(row.get("standing") or row["status"]),
         where(row),
-        "" if ended else ports_of(row["ports"]),
+        "" if ended or not row["ports"] else ports_of(row["ports"]),
+        age(row["ended_at"] or row["started_at"]),
+        "; ".join(filter(None, notes)),
     ]

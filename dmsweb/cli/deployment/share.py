@@ -35,6 +35,6 @@ def share(session: Session, deployment: str, name: str, level: str, stop: bool, 
         if rows:
             out.table(table(["shared with", "", "may"], rows))
         else:
-            out.line("shared with nobody")
+            out.line(f"{deployment} is shared with nobody")
 
     session.show(answer, people)

@@ -22,20 +22,19 @@ from deployments.translate import LEFT_OUT, Outline, Translation, outline, servi
 from deployments.translate.allowed import allowance_of, with_one_command
 from deployments.translate.compose import OF_SERVICE
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.project import DOTENV, NAMES
 from dmsweb.cli.deployment.reading import ensemble_text, warned
 from dmsweb.cli.deployment.translate import contents, converted, project_of, read_compose
 from dmsweb.cli.files.luggage import Luggage
 from node.allowance.rules import EVERYBODY
 
-# The files that compose takes without -f, in this folder or the nearest one above, and what is merged over them.
-NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
+# The files that compose merges over the one that it has found.
 OVERRIDES = (
     "compose.override.yml",
     "compose.override.yaml",
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 )
-DOTENV = ".env"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,10 +125,10 @@ def read_source(
     return files[0], done
 
 
-def outline_here(session: Session) -> Outline | None:
-    """Return the name and the services of the project that `deploy` takes without -f; None if there is none."""
-    source = Source(())
-    files = _found(session, _variables(source))
+def outline_here(session: Session, source: Source | None = None) -> Outline | None:
+    """Return the name and the services of the project that `deploy` takes from `source`; None if there is none."""
+    source = source or Source(())
+    files = source.files or _found(session, _variables(source))
     if not files:
         return None
     folder = project_of(files[0])

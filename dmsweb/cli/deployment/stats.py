@@ -16,6 +16,7 @@ from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.waiting import TERMINAL
 from node.machine.rules.quantities import show_bytes
+from node.pages.rules.states import word_of
 
 STATS = "/dms/node/allocation/stats"
 LOOK_S = 1.0
@@ -91,7 +92,7 @@ def print_figures(out: Output, answer: dict[str, Any]) -> None:
 def _row(one: dict[str, Any]) -> list[str]:
     percent = one["cpu_percent"]
     return [
-        one["status"] if one["at"] is None else "-" if percent is None else f"{percent:.1f} %",
+        word_of(one["status"]) if one["at"] is None else "-" if percent is None else f"{percent:.1f} %",
         f"{one['cpu_cores_granted']:g} cores",
         _size(one["ram_used_bytes"]),
         _size(one["ram_limit_bytes"]),

@@ -199,9 +199,9 @@ class Carrier:
         task.add_done_callback(self.tasks.discard)
 
     async def _resized(self) -> None:
-        from dmsweb.cli.deployment.execute import _window
+        from dmsweb.cli.deployment.execute import window
 
-        await self._say({"resize": list(_window())})
+        await self._say({"resize": list(window())})
 
     async def _interrupted(self) -> None:
         """Pass Ctrl-C on to the command. A second one within two seconds ends the session."""

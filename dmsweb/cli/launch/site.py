@@ -136,7 +136,8 @@ def _wanted_port() -> int | None:
 def down(session: Session) -> None:
     """Ask the processes to stop, and wait until they have ended."""
     stopped = control.stop(session.home)
-    session.show({"stopped": stopped}, lambda out: out.line("stopped" if stopped else "was not running"))
+    said = f"the site in {session.home.root} {'is stopped' if stopped else 'was not running'}"
+    session.show({"stopped": stopped}, lambda out: out.line(said))
 
 
 @verb("status", help="Show the site's processes and identity, even while it is down.", here=True)

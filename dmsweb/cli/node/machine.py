@@ -76,7 +76,7 @@ def onboard(
 def offboard(session: Session, node: str) -> None:
     """Invoke /dms/node/onboarding/offboard."""
     answer = session.call("/dms/node/onboarding/offboard", about(node))
-    session.show(answer, lambda out: out.line("offboarded; the machine offers nothing now"))
+    session.show(answer, lambda out: out.line(f"offboarded; {node or 'the machine'} offers nothing now"))
 
 
 @verb("resources", help="Show onboarded, committed, allocated and free resources.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shlex
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -16,29 +17,37 @@ from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
 from deployments.formats.ignore import Ignored
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
+from dmsweb.cli.common.command_line import split_of
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.project import called
 from dmsweb.cli.deployment.show import tell_public
 from dmsweb.cli.files.ignore import files_of, warn_of_private
 from dmsweb.cli.files.repository import Folder, fetch
 from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.stdin import Feeder, comes, has_input
 from dmsweb.cli.files.upload import upload
+from dmsweb.cli.run.docker_ways import DockerSize, RunCommand
 from dmsweb.cli.run.single import Single, Unclear, variables
 from dmsweb.cli.run.watch import EXIT_OURS, Watch
 
 CPU, RAM, DISK = 0.5, "256MiB", "512MiB"
-OF_ITS_OWN = frozenset({"cpu", "ram", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"})
+OF_ITS_OWN = frozenset(
+    {"cpu", "ram", "memory", "disk", "gpus", "ports", "volumes", "folder", "executor", "pull"}
+)
+OF_A_CONTAINER = frozenset({"tty", "workdir", "user"})
 OF_A_SERVICE = frozenset({"deployment", "files", "no_deps"})
 ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 
 
 @verb(
     "run",
-    help="Run one command, show its log and return its exit code: run IMAGE -- CMD..., or without Docker "
-    "run --executor process -- CMD..., or as a service of a compose project: run --service NAME -- CMD...",
+    help="Run one command, show its log and return its exit code: run IMAGE CMD..., or without Docker "
+    "run --executor process CMD..., or as a service of a compose project: run --service NAME CMD... The command "
+    "begins at the first word after the image that is neither an option nor the value of one.",
+    cls=RunCommand,
 )
-@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[IMAGE] [-- CMD...]")
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[IMAGE]")
 @click.option(
     "--service",
     default="",
@@ -57,8 +66,17 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--entrypoint", default="", metavar="PROGRAM", help="Replace the entrypoint of the image or service."
 )
-@click.option("--cpu", type=Finite(), default=CPU, show_default=True, help="Number of cores.")
+@click.option(
+    "--cpu", "--cpus", "cpu", type=Finite(), default=CPU, show_default=True, help="Number of cores."
+)
 @click.option("--ram", default=RAM, show_default=True, help="Memory; a bare number is GiB.")
+@click.option("--memory", "-m", type=DockerSize(), help="Memory as Docker takes it, such as 512m.")
+@click.option("--workdir", "-w", default="", metavar="DIR", help="Working directory inside the container.")
+@click.option("--user", "-u", default="", help="User inside the container; default: that of the image.")
+@click.option(
+    "--interactive", "-i", is_flag=True, expose_value=False, help="Input is always sent; -it is --tty."
+)
+@click.option("--tty", is_flag=True, help="Run the command in a terminal, and connect this one to it.")
 @click.option(
     "--disk",
     default="",
@@ -84,9 +102,10 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--port",
     "-p",
+    "--publish",
     "ports",
     multiple=True,
-    metavar="[PUB:]PRIV[/udp]",
+    metavar="[[IP:]PUB:]PRIV[/udp]",
     help="Publish a port; without PUB, the node chooses a free one. May be repeated.",
 )
 @click.option(
@@ -163,13 +182,21 @@ def run(
     files: tuple[str, ...],
     no_deps: bool,
     entrypoint: str,
+    ram: str,
+    memory: str | None,
+    tty: bool,
     yes: bool,
     **options: Any,
 ) -> None:
     """Deploy a task, print its output and exit with its exit code."""
-    _refuse_misplaced(service)
+    _refuse_misplaced(service, executor)
+    words += tuple(split_of(click.get_current_context()).command)
     if detach and (remove or timeout is not None):
         raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
+    # As in `exec`, piped input and output do without a terminal.
+    tty = tty and (detach or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json))
+    if tty and timeout is not None:
+        raise click.UsageError("--timeout cannot be used with a terminal")
     if folder is not None and executor != "docker":
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
     wanted = [Wanted.parse(text) for text in results]
@@ -187,6 +214,8 @@ def run(
             entrypoint=_words(entrypoint),
             pull=pull or "",
             stdin=fed,
+            tty=tty,
+            ram=memory or ram,
             environment=variables(environment, env_files, os.environ),
             results=[one.path for one in wanted],
             disk=disk or DISK,
@@ -218,9 +247,11 @@ def run(
         if detach:
             answer = {"id": key, "status": "Preparing", "exit_code": None, "log": ""}
             session.show(answer, lambda out: out.line(key))
+            if not session.json:
+                session.output.log(f"{called(session, key)} is submitted; {DMS} logs -f {key[:8]} follows it")
             return
         feeder = Feeder(session, key) if fed else None
-        code = Watch(session, key, timeout, feeder, back).to_the_end(remove)
+        code = Watch(session, key, timeout, feeder, back, tty=tty).to_the_end(remove)
     except Refusal as refusal:
         if session.json:
             session.output.json(refusal.problem())
@@ -229,14 +260,16 @@ def run(
     session.exit(code)
 
 
-def _refuse_misplaced(service: str) -> None:
-    """Refuse the options that a service decides, or without a service those that need one."""
+def _refuse_misplaced(service: str, executor: str) -> None:
+    """Refuse the options that a service decides, and those that need a service or a container."""
     context = click.get_current_context()
     for option in context.command.params:
         given = context.get_parameter_source(option.name or "") is click.core.ParameterSource.COMMANDLINE
         if given and option.name in (OF_ITS_OWN if service else OF_A_SERVICE):
             why = "the service decides that" if service else "it needs --service"
             raise click.UsageError(f"{option.opts[0]} cannot be used here: {why}")
+        if given and option.name in OF_A_CONTAINER and (service or executor != "docker"):
+            raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
 
 
 def _words(entrypoint: str) -> list[str]:

@@ -20,7 +20,10 @@ NODE: Final = "here"
 LONGEST_NAME: Final = 60
 # The working directory of the command, if a folder was uploaded. A sandbox always has this one.
 FOLDER: Final = "/work"
-_PORT = re.compile(r"(?:(?P<public>[0-9]{1,5}):)?(?P<private>[0-9]{1,5})(?:/(?P<protocol>tcp|udp))?")
+_PORT = re.compile(
+    r"(?:(?P<address>(?:[0-9]+(?:\.[0-9]+){3}|\[[0-9A-Fa-f:.]+\]):)?(?P<public>[0-9]{1,5}):)?"
+    r"(?P<private>[0-9]{1,5})(?:/(?P<protocol>tcp|udp))?"
+)
 
 
 class Unclear(ValueError):
@@ -45,6 +48,9 @@ class Single:
     name: str = ""
     pull: str = ""
     stdin: bool = False
+    tty: bool = False
+    workdir: str = ""
+    user: str = ""
     # The digest of the uploaded folder in which the command works, and the paths that come back.
     folder: str = ""
     results: Sequence[str] = ()
@@ -65,6 +71,13 @@ class Single:
         if self.folder:
             execution["files"] = [{"path": FOLDER, "bundle": self.folder, "read_only": False}]
             execution["working_directory"] = FOLDER
+        further = {
+            "tty": self.tty,
+            "stdin_open": self.tty,
+            "working_directory": self.workdir,
+            "user": self.user,
+        }
+        execution |= {name: value for name, value in further.items() if value}
         if self.environment:
             execution["environment"] = [variable(text) for text in self.environment]
         resources: dict[str, Any] = {
@@ -143,12 +156,14 @@ def _with_secrets(value: str) -> str:
 
 
 def port(text: str) -> dict[str, Any]:
-    """Return the port for `[PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses a free one. Raises Unclear."""
+    """Return the port for `[[ADDRESS:]PUBLIC:]PRIVATE[/udp]`. Without PUBLIC, the node chooses one. Raises Unclear."""
     found = _PORT.fullmatch(text)
     if found is None:
-        raise Unclear(f"--port {text}: write [PUBLIC:]PRIVATE[/udp], such as 8080, 20000:8080 or 53/udp")
+        raise Unclear(
+            f"--port {text}: write [[ADDRESS:]PUBLIC:]PRIVATE[/udp], such as 8080, 20000:8080 or 53/udp"
+        )
     return {
-        "public": int(found["public"] or 0),
+        "public": found["address"] + found["public"] if found["address"] else int(found["public"] or 0),
         "private": int(found["private"]),
         "allocation": ALLOCATION,
         "protocol": found["protocol"] or "tcp",

@@ -15,13 +15,15 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_TIMED_OUT, reason_line
 from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.execute import EXEC, terminal_members
 from dmsweb.cli.deployment.waiting import TERMINAL, rest
 from dmsweb.cli.files.results import Results
-from dmsweb.cli.files.stdin import Feeder
+from dmsweb.cli.files.stdin import NOT_YET, OVER, Feeder
 from dmsweb.cli.run.follower import Follower
 
 EXIT_OURS = 125  # dms failed, not the command; `exec` uses the same code
 EXIT_INTERRUPTED = 130
+BY_SIGNAL = 128
 
 
 class Watch:
@@ -37,7 +39,11 @@ class Watch:
         timeout_s: float | None,
         feeder: Feeder | None = None,
         results: Results | None = None,
+        *,
+        tty: bool = False,
     ) -> None:
+        self.tty = tty
+        self.attached = False
         self.results = results
         self.feeder = feeder
         self.session = session
@@ -111,7 +117,11 @@ class Watch:
 
     def _look(self) -> dict[str, Any]:
         document = self.session.get(f"/deployments/{self.key}/")
-        if not self.followers:
+        if self.tty and document["status"] not in TERMINAL:
+            if document["status"] == "Running" and not self.attached and not self.interrupts:
+                self._say_ports()
+                self._attach()
+        elif not self.followers and not self.attached:
             found = self.session.pages("/allocations/", deployment=self.key)
             if found:
                 lock = threading.Lock()
@@ -125,6 +135,23 @@ class Watch:
         elif document["status"] == "Running" and "ports" not in self.said:
             self._say_ports()
         return document
+
+    def _attach(self) -> None:
+        """Connect this terminal to that of the command until it ends. If it has ended before, its log is printed."""
+        from dmsweb.cli.deployment.terminal import carry
+
+        asked = {"EnsembleID": self.key, "Attach": True} | terminal_members(has_tty=True)
+        try:
+            code = carry(self.session, self.session.call(EXEC, asked)["Path"], has_tty=True)
+        except Refusal as refusal:
+            if refusal.code in OVER | {NOT_YET}:
+                return
+            self.session.output.problem(refusal.problem())
+            self._shut_down()
+            code = 0
+        self.attached = True
+        if code > BY_SIGNAL:
+            self._signalled(code - BY_SIGNAL, None)
 
     def _say_ports(self) -> None:
         self.said.add("ports")

@@ -58,7 +58,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Unhealthy", "alert-triangle", "orange", ()),
     ("Stop not confirmed", "alert-triangle", "orange", ("unconfirmed",)),
     ("Failed", "circle-x", "red", ()),
-    # What a change does to a service.
+    # The effects of a change on a service.
     ("Draft", "edit", "grey", ()),
     ("Stays", "check", "grey", ()),
     ("New", "plus", "green", ()),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -58,7 +59,7 @@ def test_deployments_say_their_owner_and_what_they_need(spread: Spread, people: 
     people.deploy()
     lists.get.main(["deployments"], standalone_mode=False)
     line = next(line for line in capsys.readouterr().out.splitlines() if "of-bob" in line)
-    assert line.split()[3:6] == ["bob", "0.5", "256"]
+    assert re.search(r" bob +0\.5 +256 MiB", line)
 
 
 def test_show_has_the_shares_of_other_sites(spread: Spread, capsys: Any) -> None:

@@ -13,7 +13,8 @@ import click
 import pytest
 
 from dmsweb.cli.common.output import clean
-from dmsweb.cli.main import SECTIONS, VERBS, WORDS_OF_OTHER_TOOLS, LazyGroup, run
+from dmsweb.cli.familiar.hints import WORDS_OF_OTHER_TOOLS
+from dmsweb.cli.main import SECTIONS, VERBS, LazyGroup, run
 from dmsweb.cli.rights.actor import _members, request_of
 from node.machine.behaviors import OnboardRequest
 
@@ -110,7 +111,10 @@ def test_validate_loads_neither_django_nor_httpx():
     assert fresh("validate", HELLO, "--json", code=HEAVY).endswith("0 []\n")
 
 
-@pytest.mark.parametrize("verb", [("get", "deployments"), ("logs", "hello"), ("resources",), ("status",)])
+@pytest.mark.parametrize(
+    "verb",
+    [("get", "deployments"), ("ps",), ("exec", "a", "b"), ("logs", "hello"), ("resources",), ("status",)],
+)
 def test_what_asks_the_site_loads_nothing_that_parses_or_signs(tmp_path, verb):
     code = HEAVY.replace("'httpx'", "'httpx', 'yaml', 'cryptography'")
     assert fresh(*verb, "--home", str(tmp_path), code=code).endswith(" []\n")

@@ -67,7 +67,7 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     # `exec` and `logs` take these words.
     assert one.split()[:3] == ["web", "here.one", "12.5"]
     assert "2 KiB/s" in one
-    assert "completed" in ended
+    assert "Finished" in ended
     assert gpu.endswith("GPU 0 A10: 1 GiB used by all of 8 GiB")
 
 

@@ -208,22 +208,22 @@ def test_stop_waits_for_the_end_of_one_allocation(
     moved: Moved, dms: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(control, "rest", lambda began: world.ended(moved.new, "stopped"))
-    assert dms(control.stop, "shop", "web", "--wait") == f"{moved.id} has ended\n"
+    assert dms(control.stop, "shop", "web", "--wait") == "web of shop has ended\n"
 
 
 def test_a_wish_for_a_silent_site_says_that_it_waits(people: Any, dms: Any) -> None:
     spread = Spread(people)
-    assert "back.db is to be restarted once lab answers again" in dms(control.restart, "wide", "db")
+    assert "db of wide will restart once lab answers again" in dms(control.restart, "wide", "db")
     told = dms(control.stop, "wide", "db", "--wait", "--timeout", "0", code=3)
-    assert "still running after 0 s" in told and "is to be stopped once lab answers again" in told
+    assert "still running after 0 s" in told and "db of wide will stop once lab answers again" in told
     page = people.client("bob").get(f"/deployments/{spread.deployment.pk}/details/").content.decode()
     assert "to be stopped: asked for by bob" in page and "has not confirmed the last change yet" in page
-    assert dms(control.start, "wide", "db") == "starting back.db, once lab answers again\n"
+    assert dms(control.start, "wide", "db") == "starting db of wide, once lab answers again\n"
 
 
 def test_a_start_takes_back_a_stop_that_is_not_over(moved: Moved, dms: Any) -> None:
     dms(control.stop, "shop", "web")
-    assert dms(control.start, "shop", "web") == "starting here.web\n"
+    assert dms(control.start, "shop", "web") == "starting web of shop\n"
     world.ended(moved.new, "stopped")
     assert deployment_advance(moved.deployment.pk) == "Running"
     row = moved.get(f"/allocations/{moved.id}/")
@@ -261,7 +261,7 @@ def test_an_instance_that_stands_by_says_what_it_waits_for(people: Any, dms: Any
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
     for text in (page, dms(show.show, "of-bob")):
         assert "Standby" in text and "prepared; it starts when what it replaces has ended" in text
-    assert "standby" in dms(lists.get, "allocations")
+    assert "Standby" in dms(lists.get, "allocations")
 
 
 def test_the_info_of_many_versions_asks_as_many_queries_as_that_of_one(moved: Moved) -> None:

@@ -44,7 +44,7 @@ from workers.executors.docker import recording as recorded
 from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
-from workers.executors.docker.feeding import Input
+from workers.executors.docker.feeding import Console, Input
 from workers.executors.docker.hooks.rules import request_for
 from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
 from workers.executors.docker.images import pull
@@ -425,6 +425,8 @@ class DockerExecutor(Defaults):
             raise ExecutorError(Cause.GONE, "the container does not run")
         if command.files:
             return browse.inside(self._engine, document, command)
+        if command.attach and command.tty:
+            return Console(self._engine, document, command)
         if command.attach:
             return Input(self._engine, document)
         return terminal.opened(self._engine, document, command)

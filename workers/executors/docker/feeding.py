@@ -1,4 +1,4 @@
-"""Sends input to the own process of a container, which was created with an open standard input."""
+"""Sessions with the own process of a container, which was created with an open standard input."""
 
 from __future__ import annotations
 
@@ -8,9 +8,13 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
+from docker.errors import APIError
+
+from deployments.outside import Command
 from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.terminal import chunks_of
 
 READ_BYTES = 4_096
 
@@ -22,13 +26,14 @@ class Input:
     """
 
     handle = ""
+    streams = "stdin=1"
 
     def __init__(self, engine: Engine, document: Mapping[str, Any]) -> None:
         if not (document.get("Config") or {}).get("OpenStdin"):
             detail = "its standard input is closed: an ensemble opens it with `stdin_once: true`"
             raise ExecutorError(Cause.START_FAILED, detail)
-        path = f"/containers/{quote(str(document['Id']))}/attach?stream=1&stdin=1"
-        self._connection, _ = hijacked(engine, path, {})
+        path = f"/containers/{quote(str(document['Id']))}/attach?stream=1&{self.streams}"
+        self._connection, self._begun = hijacked(engine, path, {})
 
     def read(self) -> tuple[str, bytes] | None:
         """Wait for the end of the session. There is no output: the log has it."""
@@ -62,3 +67,42 @@ class Input:
         with suppress(OSError):
             self._connection.shutdown(socket.SHUT_RDWR)
         self._connection.close()
+
+
+class Console(Input):
+    """A session in the terminal of a container's own process. It begins with the lines that are written already."""
+
+    streams = "stdin=1&stdout=1&stderr=1&logs=1"
+
+    def __init__(self, engine: Engine, document: Mapping[str, Any], command: Command) -> None:
+        if not (document.get("Config") or {}).get("Tty"):
+            raise ExecutorError(
+                Cause.START_FAILED, "it has no terminal: an ensemble gives one with `tty: true`"
+            )
+        super().__init__(engine, document)
+        self._engine, self._container = engine, str(document["Id"])
+        self._chunks = chunks_of(self._connection, self._begun)
+        try:
+            # Attached to a container that has just ended, the engine would wait for its next start.
+            with engine.errors("inspecting the container", Cause.GONE):
+                if not engine.client().inspect_container(self._container)["State"]["Running"]:
+                    raise ExecutorError(Cause.GONE, "the container does not run")
+            # A prompt is no whole line, so the log lacks it. A shell prints it again when it gets a size.
+            self.resize(command.rows, command.columns)
+        except ExecutorError:
+            self.close()
+            raise
+
+    def read(self) -> tuple[str, bytes] | None:
+        """Return the next piece of output, None after the last."""
+        chunk = next(self._chunks, None)
+        return None if chunk is None else ("stdout", chunk)
+
+    def close_input(self) -> None:
+        """Send the end-of-file character."""
+        self.write(b"\x04")
+
+    def resize(self, rows: int, columns: int) -> None:
+        """Set the size of the terminal. Harmless when the process has ended."""
+        with suppress(APIError), self._engine.errors("resizing the terminal", kept=(APIError,)):
+            self._engine.client().resize(self._container, height=rows, width=columns)

@@ -1,0 +1,80 @@
+"""The list of deployments, which `ps`, `ls` and `get deployments` print."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from capabilities.rules.product import DMS
+from deployments.rules.states import UNFINISHED
+from dmsweb.cli.common.listing import age
+from dmsweb.cli.common.output import Output, table
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.show import where
+from node.machine.rules.quantities import show_bytes
+from node.pages.rules.states import deployment_word
+
+Item = dict[str, Any]
+SIZES = ("id", "name", "state", "owner", "machine", "cores", "memory", "public", "age", "note")
+PORTS = ("id", "name", "state", "owner", "machine", "ports", "public", "age", "note")
+NEWEST, MOST = 50, 1000
+
+only_ids = click.option("--quiet", "-q", is_flag=True, help="Print only the ids.")
+
+
+def state_word(item: Item) -> str:
+    """Return the word for the state of a deployment."""
+    return deployment_word(item["status"], item.get("outcome") or "", queued=bool(item.get("queue_place")))
+
+
+def cells_of(item: Item) -> dict[str, str]:
+    """Return a deployment's cell for each column. Sites of earlier releases do not send all members."""
+    needed = item.get("needed")
+    notes = (
+        item.get("queue_place") and f"place {item['queue_place']} in the queue",
+        item.get("job_of") and f"a job of {item['job_of']}",
+        item["reason"],
+    )
+    return {
+        "id": item["id"][:8],
+        "name": item["name"],
+        "state": state_word(item),
+        "owner": item.get("owner_name", ""),
+        "machine": ", ".join(map(where, item.get("machines", ()))),
+        "cores": f"{needed['cpu_cores']:g}" if needed else "",
+        "memory": show_bytes(needed["ram_bytes"]) if needed else "",
+        "ports": ", ".join(f"{one['public']}->{one['private']}" for one in item.get("ports", ())),
+        "public": ", ".join(sorted({one["access"] for one in item.get("public", ())})),
+        "age": age(item["created_at"]),
+        "note": "; ".join(filter(None, notes)),
+    }
+
+
+def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool, quiet: bool) -> None:
+    """Print the deployments that have not ended; with `ended`, the newest of all. `quiet` prints every id."""
+    asked: dict[str, Any] = {} if ended else {"status__in": ",".join(sorted(UNFINISHED))}
+    if quiet and not session.json:
+        for item in session.pages("/deployments/", **asked):
+            session.output.line(item["id"])
+        return
+    page = session.get("/deployments/", limit=NEWEST if ended else MOST, **asked)
+
+    def people(out: Output) -> None:
+        rows = [[cells[name] for name in columns] for cells in map(cells_of, page["items"])]
+        if rows:
+            out.listing(table(columns, rows))
+        else:
+            out.line("no deployments" if ended else f"nothing runs; {DMS} ps --all lists what has ended")
+        if len(rows) < page["total"]:
+            out.line(f"{len(rows)} of {page['total']}; {DMS} get deployments --offset {len(rows)} goes on")
+
+    session.show(page, people)
+
+
+@verb("ls", help="List the newest deployments, also those that have ended.")
+@click.option("--all", "-a", is_flag=True, expose_value=False, help="Has no effect; Compose has it.")
+@only_ids
+def ls(session: Session, quiet: bool) -> None:
+    """Print the list."""
+    print_deployments(session, SIZES, ended=True, quiet=quiet)

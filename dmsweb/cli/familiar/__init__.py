@@ -1,0 +1,1 @@
+"""Verbs and words that people know from Docker, Compose and kubectl."""

@@ -1,0 +1,70 @@
+"""Answers to the verbs and options of other tools that this command line lacks. Each names what does that here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+from capabilities.rules.product import DMS
+
+# The verbs that have another name here.
+WORDS_OF_OTHER_TOOLS = {
+    **dict.fromkeys(("list", "deployments"), "ls"),
+    **dict.fromkeys(("nodes", "node", "machines"), "get nodes"),
+    **dict.fromkeys(("create", "submit"), "deploy"),
+    **dict.fromkeys(("port", "container"), "ps"),
+    "attach": "exec",
+    "describe": "show",
+    "events": "get events",
+    "info": "status",
+    "kill": "cancel",
+    "port-forward": "forward",
+    "remove": "rm",
+    "rmi": "image delete",
+    "rollout": "rollback",
+    "secrets": "secret list",
+    "volumes": "volume list",
+}
+
+_BUILD = f"the site builds the image of a service that has `build: .` in compose.yaml: {DMS} compose up -d"
+_PUSH = f"push images with docker; {DMS} registry login lets deployments pull them from a private registry"
+_NETWORK = (
+    f"the services of a deployment share a network; list them in compose.yaml, then {DMS} compose up -d"
+)
+_WATCH = f"files are not watched; {DMS} compose up -d builds and replaces what has changed"
+_IN_A_FILE = f"write that in compose.yaml, then {DMS} compose up -d"
+_REGISTRY = f"{DMS} login is for sites; {DMS} registry login logs in at a registry of images"
+
+# The keys are a command without `dms`, with the verb or the option that it lacks.
+INSTEAD = {
+    **dict.fromkeys(("build", "buildx", "image build", "compose build"), _BUILD),
+    **dict.fromkeys(("push", "tag", "image push", "image tag", "compose push"), _PUSH),
+    **dict.fromkeys(("network", "run --network", "run --net", "run --network-alias", "run --link"), _NETWORK),
+    **dict.fromkeys(("compose watch", "compose up --watch"), _WATCH),
+    **dict.fromkeys(("run --restart", "run --label", "run --hostname", "run --platform"), _IN_A_FILE),
+    **dict.fromkeys(("login -u", "login --username", "login --password-stdin"), _REGISTRY),
+    **dict.fromkeys(("exec -e", "exec --env"), f"set it in the command: {DMS} exec NAME -- env K=V CMD"),
+    **dict.fromkeys(
+        ("exec -w", "exec --workdir"), f"change it in the command: {DMS} exec NAME -- sh -c 'cd DIR'"
+    ),
+    "search": f"{DMS} images lists the images here; search a registry on its own pages",
+    "system": f"{DMS} prune --all deletes what has ended, and {DMS} resources shows what is used",
+    "volume create": f"a volume begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE",
+    "image prune": f"{DMS} images lists the images, and {DMS} image delete NAME deletes one",
+    "compose config": f"{DMS} validate checks the project, and {DMS} translate compose.yaml prints its ensemble",
+    "compose pull": f"{DMS} apply --pull replaces the services whose image has changed",
+    "run --mount": f"{DMS} run -v NAME:/path mounts a volume, and {DMS} run --upload DIR brings a folder",
+    "run --gpus": f"give their number: {DMS} run --gpu 1",
+    "run -P": f"name each port: {DMS} run -p 80 publishes it on a free one",
+    "wait --for": f"{DMS} deploy --wait and {DMS} start --wait return when the services are up",
+}
+
+
+def no_verb(group: str, word: str, verbs: Iterable[str]) -> str:
+    """Return the message for a verb that a group lacks. `group` is empty for the command line itself."""
+    said = f"no verb {word!r}" + (f" in {group}" if group else "")
+    if instead := INSTEAD.get(f"{group} {word}".strip()):
+        return f"{said}; {instead}"
+    known = None if group else WORDS_OF_OTHER_TOOLS.get(word)
+    close = [known] if known else get_close_matches(word, list(verbs), n=1)
+    return f"{said}; did you mean {close[0]}?" if close else said

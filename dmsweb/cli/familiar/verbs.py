@@ -1,0 +1,82 @@
+"""`inspect`, `wait`, `version` and `help`."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+
+import click
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from capabilities.rules.version import version as own_version
+from dmsweb.cli.common.completion import deployments_argument
+from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
+from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.deployment.overview import state_word
+from dmsweb.cli.deployment.services import instances
+from dmsweb.cli.deployment.show import everything
+from dmsweb.cli.deployment.waiting import TERMINAL, rest
+
+
+@verb("inspect", help="Print everything about deployments, as a JSON list.")
+@deployments_argument
+def inspect(session: Session, deployments: tuple[str, ...]) -> None:
+    """Print for each deployment the document of `show --json`."""
+    session.output.json([everything(session, key, standbys=True) for key in deployments])
+
+
+@verb("wait", help="Wait until deployments have ended, and print the exit code of each.")
+@deployments_argument
+@click.option("--timeout", type=Seconds(0), default=None, help="Seconds to wait for all; then exit code 3.")
+def wait(session: Session, deployments: tuple[str, ...], timeout: float | None) -> None:
+    """Print the codes to stdout as Docker does, and how each deployment has ended to stderr."""
+    began, items = time.monotonic(), []
+    for document in [session.deployment(key) for key in deployments]:
+        found = document
+        while found["status"] not in TERMINAL and (timeout is None or time.monotonic() < began + timeout):
+            rest(began)
+            found = session.get(f"/deployments/{found['id']}/")
+        code = _exit_code(session, found["id"], found["status"]) if found["status"] in TERMINAL else None
+        items.append({name: found[name] for name in ("id", "name", "status")} | {"exit_code": code})
+        waited = f" after {timeout:g} s" if code is None else ""
+        session.output.log(f"{found['name']}  {state_word(found)}{waited}  {found['reason']}".rstrip())
+        if code is not None and not session.json:
+            session.output.line(str(code))
+    session.show({"items": items}, lambda out: None)
+    if any(item["exit_code"] is None for item in items):
+        session.exit(EXIT_TIMED_OUT)
+
+
+def _exit_code(session: Session, key: str, status: str) -> int:
+    """Return the first exit code that is not 0, those of failures first. Without one, a failure is 1."""
+    rows = sorted(instances(session, key), key=lambda row: row["status"] != "failed")
+    otherwise = EXIT_FAILED if status == "Failed" else 0
+    return next((int(row["exit_code"]) for row in rows if row["exit_code"]), otherwise)
+
+
+@verb("version", help="Print the release of this command, and that of each machine of the site.")
+def version(session: Session) -> None:
+    """Print the releases. A site that does not answer is left out."""
+    machines: dict[str, str] = {}
+    with suppress(Refusal):
+        nodes = session.pages("/nodes/")
+        machines = {node["name"]: node["release"] for node in nodes if node.get("release")}
+    lines = [f"dms {own_version()}", *(f"machine {name}: {release}" for name, release in machines.items())]
+    session.show({"version": own_version(), "machines": machines}, lambda out: out.line("\n".join(lines)))
+
+
+@verb("help", help=f"Explain a verb: {DMS} help run. Without one, list all verbs.")
+@click.argument("words", nargs=-1, metavar="[VERB]...")
+def help_(session: Session, words: tuple[str, ...]) -> None:
+    """Print what `VERB --help` prints."""
+    ctx = click.get_current_context().find_root()
+    for word in words:
+        if not isinstance(ctx.command, click.Group):
+            raise click.UsageError(f"`{ctx.command_path}` has no verb {word!r}", ctx)
+        name, command, _ = ctx.command.resolve_command(ctx, [word])
+        assert command is not None
+        ctx = click.Context(command, parent=ctx, info_name=name)
+    text = ctx.get_help()
+    session.show({"help": text}, lambda out: out.line(text))

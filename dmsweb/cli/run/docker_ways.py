@@ -1,0 +1,44 @@
+"""The ways of `docker run` that `run` reads: -it, a command without `--`, and sizes such as 512m."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import click
+
+from dmsweb.cli.common.command_line import Split, WithCommand
+
+_LETTERS = re.compile(r"-[dit]+")
+_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)(?:([kmgt])i?)?b?", re.IGNORECASE)
+
+
+class RunCommand(WithCommand):
+    """The verb `run`, whose -t is the deadline, except beside -i."""
+
+    def names_taken(self, so_far: Split) -> int:
+        """Return 0 for a service or a sandbox, which have no image."""
+        return 0 if so_far.values.get("--service") or so_far.values.get("--executor") == "process" else 1
+
+    def respelt(self, so_far: Split, rest: Sequence[str]) -> list[str]:
+        """Write the t of -it as --tty. A -t that stands apart from -i is the deadline if a number follows."""
+        word, following = rest[0], "".join(rest[1:2])
+        if not (_LETTERS.fullmatch(word) and "t" in word):
+            return [word]
+        beside = {"-i", "--interactive"} & {*so_far.options, following}
+        if "i" in word or (beside and not re.match(r"\.?[0-9]", following)):
+            return ["--tty" if letter == "t" else f"-{letter}" for letter in word[1:]]
+        return [word]
+
+
+class DockerSize(click.ParamType[str]):
+    """A size as Docker takes it: a bare number is bytes, and k, m, g and t count in 1024."""
+
+    name = "size"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Return the size as an ensemble writes it."""
+        found = _SIZE.fullmatch(str(value))
+        if found is None:
+            self.fail(f"{value!r} is not a size such as 512m or 2g", param, ctx)
+        return f"{found[1]}{found[2].upper()}iB" if found[2] else f"{found[1]}B"
