@@ -1,4 +1,4 @@
-"""Makes the pictures of the tours in docs, from two real sites on this machine.
+"""Makes the pictures of the README and the tours, from two real sites on this machine.
 
 .venv/bin/python -m tests.e2e.pictures [FOLDER]
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, expect
 
-from tests.e2e.browser import Visitor, chromium, log_in, visitor
+from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
 from tests.e2e.working import leave_nothing
 from tests.support.home import HOME
 from tests.support.require import ROOT
@@ -22,8 +22,8 @@ from tests.support.site import Site, running_site
 FOLDER = ROOT / "docs" / "pictures"
 PASSWORD = "a picture for everybody"
 # Nothing leaves this machine, and each site may offer a small part of it.
-SETTINGS = {"DMS_P2P": "off", "DMS_ONBOARD_MIN_SHARE_PERCENT": "1", "DMS_ALLOCATION_SAMPLE_S": "2"}
-COMMAND = "sh -c 'echo The results are on port 8080; echo 42 > index.html; httpd -f -p 8080'"
+SETTINGS = {"DMS_P2P": "off", "DMS_ONBOARD_MIN_PERCENT": "1", "DMS_ALLOCATION_SAMPLE_S": "2"}
+COMMAND = "sh -c 'echo The results are on port 8080; echo 42 > index.html; httpd -f -v -p 8080'"
 
 TRAINING = """\
 metadata: {name: training}
@@ -59,7 +59,7 @@ def main(folder: Path) -> None:
         join_with_a_machine(browser, admin, own, folder)
         lab.cli("deploy", "-f", "-", "--wait", stdin=TRAINING)
         wait_for(lambda: used(admin), timeout_s=30, what="a sample", every_s=1)
-        keep(admin, folder, "usage", 480)
+        keep(admin, folder, "usage")
 
 
 def used(admin: Visitor) -> bool:
@@ -68,29 +68,29 @@ def used(admin: Visitor) -> bool:
     return row.count("MiB") > 1
 
 
-def keep(window: Visitor, folder: Path, name: str, height: int = 760) -> None:
-    """Save what the window shows."""
+def keep(window: Visitor, folder: Path, name: str) -> None:
+    """Save what the window shows, from the top of the page."""
     window.page.wait_for_load_state("networkidle")
-    window.page.screenshot(
-        path=folder / f"{name}.png", clip={"x": 0, "y": 0, "width": 1440, "height": height}
-    )
+    window.page.evaluate("scrollTo(0, 0)")
+    window.page.screenshot(path=folder / f"{name}.png")
 
 
 def run_a_machine(admin: Visitor, folder: Path) -> str:
-    """Onboard the lab's machine and invite somebody. Return the invitation."""
-    page = admin.open("/admin/")
-    page.get_by_role("link", name=re.compile("^Onboard ")).click()
-    for label, amount in (("CPU", "2"), ("Memory", "4"), ("Disk", "10")):
+    """Offer the lab's machine and invite somebody. Return the invitation."""
+    page = admin.page
+    offer = page.get_by_role("button", name="Offer this machine")
+    wait_for(lambda: admin.open("/welcome/") and offer.count(), what="the machine's hardware", every_s=1)
+    for label, amount in (("CPU", "1.5"), ("Memory", "4"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
-    keep(admin, folder, "onboard", 700)
-    page.get_by_role("button", name="Onboard").click()
-    expect(page.locator("#panel-nodes")).to_contain_text("Ready")
-    keep(admin, folder, "settings")
-    admin.open("/people/")
+    keep(admin, folder, "onboard")
+    offer.click()
+    page.get_by_role("link", name="Invite people").click()
     page.get_by_label("Suggested name").fill("kim")
     page.get_by_role("button", name="Create a link").click()
     link = page.locator("#invitation-link").inner_text()
     keep(admin, folder, "invite")
+    admin.open("/settings/")
+    keep(admin, folder, "settings")
     return link
 
 
@@ -101,37 +101,41 @@ def work_on_it(browser: Browser, lab: Site, link: str, folder: Path) -> None:
         page.goto(link)
         page.get_by_label("Name").fill("kim")
         page.get_by_label("Password").fill(PASSWORD)
-        keep(kim, folder, "invited", 700)
+        keep(kim, folder, "invited")
         page.get_by_role("button", name="Create my account").click()
         page.wait_for_selector(".avatar-button")
         kim.open("/deployments/new/")
         page.get_by_label("Name", exact=True).fill("results")
-        page.get_by_label("Command").fill(COMMAND)
+        page.get_by_label("Command", exact=True).fill(COMMAND)
         page.get_by_label("Service or task").select_option("service")
         page.get_by_label("Port to open").fill("8080")
         expect(page.locator("#command")).to_contain_text("8080")
         expect(page.locator("#summary-fit")).to_contain_text("Fits now")
-        keep(kim, folder, "deploy", 1000)
+        keep(kim, folder, "deploy")
         page.get_by_role("button", name="Deploy", exact=True).click()
         expect(page.locator("#deployment-head")).to_contain_text("Running")
         expect(page.locator("#log-text")).to_contain_text("The results")
+        expect(page.get_by_role("link", name=re.compile("^Open")).first).to_be_visible()
         keep(kim, folder, "running")
 
 
 def join_with_a_machine(browser: Browser, admin: Visitor, own: Site, folder: Path) -> None:
     """Join the lab from a site of one's own, and run something there."""
     page = admin.open("/peers/")
+    unfold(page, "Invite a site")
     page.get_by_label("Name of the other site").fill("kims-desk")
     page.get_by_role("button", name="Create a link").click()
     link = page.locator("#invitation-link").inner_text()
     with visitor(browser, own) as kim:
         log_in(kim)
         page = kim.open("/peers/")
+        unfold(page, "Join a site")
         page.get_by_label("Invitation link").fill(link)
         page.get_by_role("button", name="Show the invitation").click()
-        expect(page.get_by_role("button", name="Join")).to_be_visible()
-        keep(kim, folder, "join", 620)
-        page.get_by_role("button", name="Join").click()
+        join = page.get_by_role("button", name="Join", exact=True)
+        expect(join).to_be_visible()
+        keep(kim, folder, "join")
+        join.click()
         expect(page.locator("#peers")).to_contain_text("physics-lab")
         ensemble = str(ROOT / "examples" / "hello.yaml")
         done = own.json("deploy", "-f", ensemble, "--wait", check=False)
