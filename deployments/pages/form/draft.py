@@ -1,4 +1,4 @@
-"""What a request says that somebody wants to deploy: the values of a template's fields, or a text.
+"""The draft of a deployment in a request: the values of a template's fields, or a text.
 
 A request from the fields has no text. The server writes it, so no script stands between the fields and the deployment.
 """
@@ -48,7 +48,7 @@ class Draft:
 
     @cached_property
     def fault(self) -> Refusal | None:
-        """What is wrong with one of the fields."""
+        """The fault in one of the fields."""
         try:
             self.source()
         except Refusal as refusal:

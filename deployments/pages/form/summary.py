@@ -36,7 +36,7 @@ NOTES_MAX = 3
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What people choose beside the ensemble."""
+    """The choices that people make beside the ensemble."""
 
     name: str = ""
     team: str = ""
@@ -69,7 +69,7 @@ def _note(problem: Problem, *, lines: bool) -> Note:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """What would become of the draft. Without a `plan` it has a fault, which the `notes` name."""
+    """The forecast for the draft. Without a `plan` it has a fault, which the `notes` name."""
 
     fit: Fit
     notes: Sequence[Note] = ()

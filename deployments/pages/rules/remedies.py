@@ -37,7 +37,7 @@ _CHANGES: Final[Mapping[str, str]] = {
 
 def remedy_for(checks: Iterable[str]) -> tuple[str, str]:
     """Return the kind of remedy for the failed checks of a deployment, and the words for a change."""
-    # What fails only because its dependency has failed says nothing about the cause.
+    # A service that fails only because its dependency has failed says nothing about the cause.
     first = next((check for check in checks if check != Cause.DEPENDENCY_FAILED), "")
     kind = LOG if not first or first in _IN_THE_LOG else START if first in _PASSING else CHANGE
     return kind, _CHANGES.get(first, "Change")
