@@ -28,7 +28,7 @@ from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
 from deployments.rights.rules import Rights
-from deployments.rules.machines import one_machine_reasons
+from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import narrowed
 from deployments.version.selectors import ensemble_in
@@ -248,5 +248,5 @@ class Bidder:
         would_wait = facts.queue_wanted or any(one.whole for one in facts.predecessors)
         may_wait = would_wait and queue.can_wait(deployment, ensemble, nodes, lines)
         if time_is_up(facts, now) or not (outage or may_wait):
-            lines = lines + one_machine_reasons(ensemble, nodes, lines)
+            lines = concluded(ensemble, nodes, lines)
         return Unplaced(nodes, tuple(lines), may_wait, outage)

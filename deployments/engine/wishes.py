@@ -115,11 +115,13 @@ def _wishing(allocation: Allocation) -> Iterator[tuple[Deployment, Allocation]]:
     with transaction.atomic():
         deployment = Deployment.objects.select_for_update(no_key=True).get(pk=allocation.deployment_id)
         if not deployment.launched or deployment.stopping:
+            ends = deployment.stopping or deployment.status in (states.SHUTTING_DOWN, *states.TERMINAL)
+            again = f"start it again when it has ended: {DMS} start {deployment.pk[:8]}"
             raise Refusal(
                 "deployment_not_running",
                 f"{deployment.name} is {deployment.status}: single allocations can be changed only while it is Running",
                 status=409,
-                hint="wait until the deployment is Running, or shut it down",
+                hint=again if ends else "wait until the deployment is Running, or stop it",
             )
         row = Allocation.objects.select_related("node").get(pk=allocation.pk)
         yield deployment, row

@@ -30,7 +30,7 @@ SORTS = {
 COLUMNS = (
     ("name", "Image"),
     ("owner", "Brought by"),
-    ("node", "Node"),
+    ("node", "Machine"),
     ("size", "Size"),
     ("used", "Last use"),
 )

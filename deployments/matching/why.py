@@ -91,7 +91,7 @@ def conflicts(
                 "spread",
                 needed=f"{len(problem.nodes)} providers",
                 available=str(len({offer.provider for offer in problem.offers})),
-                hint="leave out spread, or wait for more peers",
+                hint="leave out spread, add a machine, or join another site",
             )
         )
     if problem.capacity and possible(capacity={}):
@@ -103,7 +103,7 @@ def conflicts(
                 "nodes",
                 needed=_together([node.demand for node in problem.nodes]),
                 available=f"{free}, on {count(len(problem.capacity), 'provider')}",
-                hint="each node fits somewhere, but not all at once: request less, or wait for more peers",
+                hint="each node fits somewhere, but not all at once: request less, or add a machine",
             )
         )
     if not found:

@@ -50,7 +50,7 @@ from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
 from deployments.rights.rules import feels_rights
 from deployments.rights.services import rights_on, tight_warnings
-from deployments.rules.machines import apart_warnings, one_machine_reasons
+from deployments.rules.machines import apart_warnings, concluded
 from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
 from deployments.submit import Given, bound_runtime, name_of, read_given
@@ -308,9 +308,7 @@ def plan(
     would_queue = not (placement.complete or refused) and queue.can_wait(deployment, config, missing, lines)
     if not placement.complete:
         # A deployment in the queue is not told to split its ensemble node.
-        reasons += lines + (
-            [] if queue_wanted and would_queue else one_machine_reasons(config, missing, lines)
-        )
+        reasons += lines if queue_wanted and would_queue else concluded(config, missing, lines)
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
     standbys = _standbys(

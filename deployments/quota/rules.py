@@ -179,6 +179,10 @@ def broken(
         parts = [part for part in stored if part[0] and kind.field == "disk_bytes"]
         places = ", ".join(f"{kind.show(size)} of it in {place}" for size, place, _ in parts)
         where = f" ({places})" if places else ""
+        if more > limit:  # ending others would not make room for it
+            first = f"request {kind.show(limit)} or less, or " if limit else ""
+        else:
+            first = "".join(hint for _, _, hint in parts) + "stop a deployment, request less, or "
         reasons.append(
             Reason(
                 check=f"quota.{kind.noun.lower()}",
@@ -187,8 +191,7 @@ def broken(
                 path=kind.field,
                 needed=kind.show(more),
                 available=kind.show(max(0, limit - have)),
-                hint="".join(hint for _, _, hint in parts)
-                + "shut down a deployment, request less, or ask an administrator for a higher limit",
+                hint=f"{first}ask an administrator for a higher limit",
             )
         )
     limit = limits.running_time_s

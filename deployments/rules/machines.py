@@ -9,7 +9,8 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.problems import Problem
-from deployments.rules.reasons import Line, line
+from deployments.rules.reasons import NONE_SO_LARGE, Line, line, may_pass
+from node.machine.rules.ledger import TOO_SMALL
 
 # The path of the warnings. They have no line, because the placement causes them and not the text.
 NODES: Final = "nodes"
@@ -40,17 +41,35 @@ def apart_warnings(placed: Iterable[tuple[object, str, str]]) -> list[Problem]:
     return [Problem(NODES, 0, 0, said, _HINT)]
 
 
-def one_machine_reasons(ensemble: Ensemble, missing: Iterable[str], reasons: Iterable[Line]) -> list[Line]:
+def concluded(ensemble: Ensemble, missing: Sequence[str], reasons: Sequence[Line]) -> list[Line]:
+    """Return the reasons of single machines with what follows from all of them together."""
+    return _none_so_large(missing, reasons) + _one_machine_reasons(ensemble, missing, reasons)
+
+
+def _none_so_large(missing: Sequence[str], reasons: Sequence[Line]) -> list[Line]:
+    """Return the reasons. Where every machine is too small for an ensemble node, their hints say that."""
+    if any(one["subject"] not in missing for one in reasons):  # a site is silent, or the fault is another one
+        return list(reasons)
+    small = {(one["subject"], one["peer"]) for one in reasons if one["hint"].startswith(TOO_SMALL)}
+    could_fit = {one["subject"] for one in reasons if (one["subject"], one["peer"]) not in small}
+    return [
+        one if one["subject"] in could_fit else one | {"hint": one["hint"].replace(TOO_SMALL, NONE_SO_LARGE)}
+        for one in reasons
+    ]
+
+
+def _one_machine_reasons(ensemble: Ensemble, missing: Iterable[str], reasons: Sequence[Line]) -> list[Line]:
     """Return why the amounts in `reasons` are sums, for each missing ensemble node with several allocations."""
     short = {reason["subject"] for reason in reasons if reason["check"] in _AMOUNTS}
-    hint = (
-        f"ask for less, add a larger machine, or wait for room with {DMS} deploy --queue; what does not call the rest "
-        "by name can get a node of its own, in a compose file with `x-dms: {node: NAME}`"
-    )
     found = []
     for name in missing:
         if name in short and len(names := ensemble.nodes[name].allocations) > 1:
             said = f"{_listed(names)} need one machine to find each other by name, and none has room for all"
+            wait = f", or wait for room with {DMS} deploy --queue" if may_pass([name], reasons) else ""
+            hint = (
+                f"ask for less, or add a larger machine{wait}; what does not call the rest by name can get a node "
+                "of its own, in a compose file with `x-dms: {node: NAME}`"
+            )
             reason = Reason(
                 "one_machine", said, f"{NODES}.{name}", needed="one machine", available="none", hint=hint
             )

@@ -13,6 +13,8 @@ PASSING = "yes"
 VOLUME_HERE = "volume.here"
 # So begins the reason of a deployment in the queue.
 QUEUED = "queued: "
+# So begins the hint for a demand that no machine could meet, even if it were empty.
+NONE_SO_LARGE = "no machine is this large"
 
 
 class Line(TypedDict):
@@ -71,7 +73,8 @@ def not_placed(missing: Sequence[str], reasons: Sequence[Line]) -> str:
         return f"not placed: no node answered for {nodes}"
     more = len(reasons) - 1
     rest = f" (and {more} more reason{'s' if more > 1 else ''})" if more else ""
-    return f"not placed: {nodes}: {sentence(reasons[0])}{rest}"
+    never = f"; {NONE_SO_LARGE}" if reasons[0].get("hint", "").startswith(NONE_SO_LARGE) else ""
+    return f"not placed: {nodes}: {sentence(reasons[0])}{never}{rest}"
 
 
 def shortage(reasons: Iterable[Line]) -> str:

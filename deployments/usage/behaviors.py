@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from deployments.usage.rules import Amounts, By, Period
-from deployments.usage.selectors import Line, usage_of
+from deployments.usage.rules import Amounts, By, Line, Period
+from deployments.usage.selectors import usage_of
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 from node.selectors import node_named

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass, fields
-from datetime import datetime, timedelta
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, fields
+from datetime import datetime, timedelta, tzinfo
 from enum import StrEnum
 from typing import Final
 
@@ -66,17 +66,66 @@ class Amounts:
         }
 
 
+@dataclass(frozen=True, slots=True)
+class Line:
+    """The resources that one person, team, deployment, node or site has used and held.
+
+    `exists`: the deployment is not deleted. `id` is a DID for a person or a site. It is empty for deployments
+    without a team. `course` divides the amounts among the `steps_of` the period, if the caller asked for that.
+    """
+
+    id: str
+    name: str
+    amounts: Amounts
+    owner: str = ""
+    exists: bool = True
+    course: Mapping[datetime, Amounts] = field(default_factory=dict)
+
+
+def step_of(moment: datetime, period: Period, zone: tzinfo) -> datetime:
+    """Return the beginning of the column of a chart that has this moment: an hour of a day, or a day of more."""
+    if period is Period.DAY:
+        return hour_of(moment)
+    return moment.astimezone(zone).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
+
+
+def steps_of(period: Period, now: datetime, zone: tzinfo) -> list[datetime]:
+    """Return the beginning of each column of the period's chart."""
+    start = hour_of(now - LENGTHS[period])
+    hours = (start + HOUR * number for number in range((now - start) // HOUR + 1))
+    return list(dict.fromkeys(step_of(hour, period, zone) for hour in hours))
+
+
+def unit_of(name: str, value: float) -> tuple[str, int]:
+    """Return the unit in which people would say a figure over a time, and how many of it make one of the figure."""
+    if name.startswith(("memory", "disk")):
+        return ("GiB-hour", 1) if value >= 1 else ("MiB-hour", 1_024)
+    thing = "GPU" if name.startswith("gpus") else "core"
+    if value >= 1:
+        return f"{thing}-hour", 1
+    return (f"{thing}-minute", 60) if value * 60 >= 1 else (f"{thing}-second", 3_600)
+
+
+def in_unit(value: float) -> str:
+    """Write a number with as many digits as people say: `1,200`, `35`, `1.5`, `0.25`, `< 0.01`."""
+    if 0 < value < 0.005:
+        return "< 0.01"
+    text = f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
+    return text.rstrip("0").rstrip(".") if "." in text else text
+
+
 def shown(name: str, value: float, *, now: bool) -> str:
-    """Write a figure with its unit, such as `1.50`, `200.0 MiB`, `35.2 GiB h` or `0.0013 h`."""
-    sizes = name.startswith(("memory", "disk"))
-    if sizes and now:
+    """Write a figure with its unit, such as `1.5 cores`, `200 MiB`, `35 GiB-hours` or `5 core-minutes`."""
+    if not value:
+        return "0"
+    if now and name.startswith(("memory", "disk")):
         return show_bytes(round(value * MIB * 1_024))
-    digits = 1 if value >= 10 else 2 if value >= 0.1 else 4
-    number = f"{value:,.{digits}f}" if round(value, 4) else "0"
-    return f"{number}{' GiB' if sizes else ''}{'' if now else ' h'}"
+    unit, factor = ("GPU" if name.startswith("gpus") else "core", 1) if now else unit_of(name, value)
+    number = in_unit(value * factor)
+    return f"{number} {unit}{'' if number == '1' else 's'}"
 
 
-AMOUNTS: Final = tuple(field.name for field in fields(Amounts))
+AMOUNTS: Final = tuple(one.name for one in fields(Amounts))
 
 
 @dataclass(frozen=True, slots=True)

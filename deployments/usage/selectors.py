@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass
-from datetime import datetime
+from dataclasses import asdict
+from datetime import datetime, tzinfo
 from typing import Any
 
-from django.db.models import Max, Q, QuerySet, Sum
+from django.db.models import F, Max, Q, QuerySet, Sum
+from django.db.models.functions import TruncDay
 
 from capabilities.models import Identity, Team
 from capabilities.paging import under
@@ -17,7 +18,7 @@ from deployments.allocation.selectors import current
 from deployments.models import DOCUMENTS, Allocation, UsageHour
 from deployments.rules.hours import HOUR, hour_of
 from deployments.selectors import allocations_visible_to, visible_to
-from deployments.usage.rules import AMOUNTS, LENGTHS, Amounts, By, Measured, Period, amounts
+from deployments.usage.rules import AMOUNTS, LENGTHS, Amounts, By, Line, Measured, Period, amounts, step_of
 from deployments.usage.services import usage_uncounted
 from node.models import Node
 from node.selectors import host_node
@@ -31,45 +32,45 @@ COLUMN = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
-    """The resources that one person, team, deployment, node or site has used and held.
-
-    `exists`: the deployment is not deleted. `id` is a DID for a person or a site. It is empty for deployments
-    without a team.
-    """
-
-    id: str
-    name: str
-    amounts: Amounts
-    owner: str = ""
-    exists: bool = True
-
-
 def usage_of(
-    identity: Identity, by: By, period: Period, now: datetime, *, node: Node | None = None
+    identity: Identity,
+    by: By,
+    period: Period,
+    now: datetime,
+    *,
+    node: Node | None = None,
+    zone: tzinfo | None = None,
 ) -> list[Line]:
-    """Return the usage that `identity` may see, those who used most processor time first."""
+    """Return the usage that `identity` may see, those who used most processor time first.
+
+    With a `zone`, each line has its course over the hours or days there.
+    """
     rows = list(
-        _now(identity, now, node) if period is Period.NOW else _since(identity, by, period, now, node)
+        _now(identity, now, node) if period is Period.NOW else _since(identity, by, period, now, node, zone)
     )
     sites = _sites({row.owner_id for row in rows}) if by is By.SITE else {}
     sums: dict[Any, Amounts] = {}
     last: dict[Any, UsageHour] = {}
+    courses: dict[Any, dict[datetime, Amounts]] = {}
     for row in rows:
         key = getattr(row, COLUMN[by])
         key = sites.get(key, key)
-        sums[key] = sums.get(key, Amounts()) + Amounts(*(getattr(row, name) for name in AMOUNTS))
+        more = Amounts(*(getattr(row, name) for name in AMOUNTS))
+        sums[key] = sums.get(key, Amounts()) + more
+        course = courses.setdefault(key, {})
+        if zone is not None:
+            step = step_of(row.hour, period, zone)
+            course[step] = course.get(step, Amounts()) + more
         last[key] = row
     if by is By.DEPLOYMENT:
         people = _named(By.PERSON, {row.owner_id for row in last.values()})
         there = set(visible_to(identity).filter(pk__in=last).values_list("pk", flat=True))
         lines = [
-            Line(key, row.deployment_name, sums[key], people[row.owner_id][1], exists=key in there)
+            Line(key, row.deployment_name, sums[key], people[row.owner_id][1], key in there, courses[key])
             for key, row in last.items()
         ]
     else:
-        lines = [Line(*named, sums[key]) for key, named in _named(by, last).items()]
+        lines = [Line(*named, sums[key], course=courses[key]) for key, named in _named(by, last).items()]
     return sorted(lines, key=lambda line: (-line.amounts.cpu_ms, line.name))
 
 
@@ -88,7 +89,7 @@ def _named(by: By, keys: Collection[Any]) -> dict[Any, tuple[str, str]]:
 
 
 def _since(
-    identity: Identity, by: By, period: Period, now: datetime, node: Node | None
+    identity: Identity, by: By, period: Period, now: datetime, node: Node | None, zone: tzinfo | None
 ) -> Iterable[UsageHour]:
     """Return sums of the stored hours, and what was used after them."""
     start = hour_of(now - LENGTHS[period])
@@ -98,12 +99,15 @@ def _since(
     stored = stored if mine is None else stored.filter(mine)
     columns = {COLUMN[by], "owner_id"} if by is By.DEPLOYMENT else {COLUMN[by]}
     sums = {f"sum_{name}": Sum(name) for name in AMOUNTS}
-    for row in stored.order_by().values(*columns).annotate(called=Max("deployment_name"), **sums):
+    step = F("hour") if period is Period.DAY else TruncDay("hour", tzinfo=zone)
+    grouped = stored.order_by().values(*columns, **({"step": step} if zone else {}))
+    for row in grouped.annotate(called=Max("deployment_name"), **sums):
         summed = {name: row.pop(f"sum_{name}") for name in AMOUNTS}
-        yield UsageHour(deployment_name=row.pop("called"), **row, **summed)
+        yield UsageHour(hour=row.pop("step", start), deployment_name=row.pop("called"), **row, **summed)
     teams, whole, only = set(team_ids(identity)), sees_all(identity), bound_to(identity)
     for fresh in usage_uncounted(now):
         seen = whole or fresh.owner_id == identity.pk or fresh.team_id in teams
+        seen = seen and fresh.hour >= start
         if seen and (not only or fresh.deployment_key == only) and (node is None or fresh.node_id == node.pk):
             yield fresh
 

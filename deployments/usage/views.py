@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, tzinfo
 from enum import StrEnum
 from typing import Any, TypeVar
 from uuid import UUID
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
@@ -17,7 +21,8 @@ from django.views.decorators.http import require_POST, require_safe
 
 from capabilities.caller import identity_of
 from deployments.selectors import deployment_get
-from deployments.usage.rules import Amounts, By, Period, shown
+from deployments.usage import charts
+from deployments.usage.rules import Amounts, By, Line, Period, shown, steps_of
 from deployments.usage.selectors import usage_of
 from node.actors import invocation
 from node.models import Node
@@ -37,13 +42,13 @@ GROUPS = {
     By.PERSON: "People",
     By.TEAM: "Teams",
     By.DEPLOYMENT: "Deployments",
-    By.NODE: "Nodes",
+    By.NODE: "Machines",
     By.SITE: "Sites",
 }
 FIGURES = {
-    "cores": "Cores",
+    "cores": "Cores used",
     "cores_held": "Cores reserved",
-    "memory": "Memory",
+    "memory": "Memory used",
     "memory_held": "Memory reserved",
     "disk": "Disk",
     "gpus_held": "GPUs",
@@ -73,7 +78,8 @@ def usage(request: HttpRequest) -> HttpResponse:
     period, by = _chosen(request, "period", Period.NOW), _chosen(request, "by", By.PERSON)
     node = _node(request.GET.get("node", ""))
     now = period is Period.NOW
-    lines = usage_of(identity, by, period, timezone.now(), node=node)
+    moment, zone = timezone.now(), _zone(request)
+    lines = usage_of(identity, by, period, moment, node=node, zone=None if now else zone)
     rows: list[dict[str, Any]] = [
         {"line": line, "name": line.name.lower(), **line.amounts.figures()} for line in lines
     ]
@@ -85,7 +91,8 @@ def usage(request: HttpRequest) -> HttpResponse:
     if request.GET.get("as") == "csv":
         return _table(rows, by, period)
     page = Paginator(rows, PAGE_ROWS).get_page(request.GET.get("page"))
-    context = {
+    resources = charts.reserved_in(lines)
+    context: dict[str, object] = {
         "page": page,
         "rows": [(row["line"], _cells(row, now=now)) for row in page],
         "sum": _cells(sum((line.amounts for line in lines), Amounts()).figures(), now=now),
@@ -97,8 +104,39 @@ def usage(request: HttpRequest) -> HttpResponse:
         "groups": GROUPS,
         "node": node,
         "may_stop": by is By.DEPLOYMENT and now and invocation.may(identity, SHUTDOWN),
+        "totals": [_total(lines, one, now=now) for one in resources.values()],
     }
+    if resources and not now:
+        charted = next((key for key in resources if key == request.GET.get("chart")), next(iter(resources)))
+        chart = charts.course(lines, resources[charted], period, steps_of(period, moment, zone), zone)
+        context |= {"chart": chart, "charted": charted, "resources": resources, "zone": zone}
     return render(request, "deployments/usage.html", context)
+
+
+def _zone(request: HttpRequest) -> tzinfo:
+    """Return the time zone that the person has chosen, else UTC."""
+    try:
+        return ZoneInfo(getattr(request.user, "time_zone", ""))
+    except (ValueError, OSError, ZoneInfoNotFoundError):
+        return UTC
+
+
+@dataclass(frozen=True, slots=True)
+class Total:
+    """How much of a resource all lines have reserved and used, and who reserves most of it now."""
+
+    title: str
+    reserved: str
+    used: str
+    shares: list[charts.Share]
+
+
+def _total(lines: Sequence[Line], resource: charts.Resource, *, now: bool) -> Total:
+    figures = sum((line.amounts for line in lines), Amounts()).figures()
+    reserved, used = (
+        name and shown(name, figures[name], now=now) for name in (resource.reserved, resource.used)
+    )
+    return Total(resource.title, reserved, used, charts.shares(lines, resource) if now else [])
 
 
 def _cells(figures: dict[str, Any], *, now: bool) -> list[tuple[str, str]]:
@@ -125,9 +163,9 @@ def _table(rows: list[dict[str, Any]], by: By, period: Period) -> HttpResponse:
 @require_POST
 @login_required
 def usage_stop(request: HttpRequest) -> HttpResponse:
-    """Shut down a deployment of the list."""
+    """Stop a deployment of the list."""
     with refusals_told(request):
         deployment = deployment_get(identity_of(request), request.POST.get("deployment", ""))
         invoke(request, SHUTDOWN, {"ID": deployment.pk})
-        messages.info(request, f"{deployment.name} is being shut down.")
+        messages.info(request, f"{deployment.name} is stopping.")
     return redirect(f"{reverse('usage')}?by={By.DEPLOYMENT}")

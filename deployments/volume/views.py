@@ -29,7 +29,13 @@ SORTS = {
     "size": "used_bytes",
     "used": "mounted_at",
 }
-COLUMNS = (("name", "Volume"), ("owner", "Owner"), ("node", "Node"), ("size", "Size"), ("used", "Last use"))
+COLUMNS = (
+    ("name", "Volume"),
+    ("owner", "Owner"),
+    ("node", "Machine"),
+    ("size", "Size"),
+    ("used", "Last use"),
+)
 
 
 @require_safe

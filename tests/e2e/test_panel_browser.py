@@ -28,13 +28,13 @@ def test_the_panel_does_the_main_job_alone(window: Visitor) -> None:
     page.wait_for_url("**/admin/")
     visited: list[str] = []
     page.on("framenavigated", lambda frame: visited.append(frame.url))
-    page.get_by_role("button", name=re.compile("^Offboard ")).click()
+    page.get_by_role("button", name=re.compile("^Stop offering ")).click()
     expect(page.locator("#panel-nodes")).to_contain_text("nothing yet")
 
-    page.get_by_role("link", name=re.compile("^Onboard ")).click()
+    page.get_by_role("link", name=re.compile("^Offer ")).click()
     for label, amount in (("CPU", "1"), ("Memory", "4"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
-    page.get_by_role("button", name="Onboard").click()
+    page.get_by_role("button", name="Offer this machine").click()
     expect(page.locator("#panel-nodes")).to_contain_text("1 core · 4 GiB")
 
     page.get_by_role("link", name="Deploy", exact=True).click()

@@ -64,7 +64,7 @@ def set_up(stock: Stock) -> None:
 def onboard(page: Page) -> None:
     for label, amount in (("CPU", "1"), ("Memory", "4"), ("Disk", "10")):
         page.get_by_label(label, exact=True).fill(amount)
-    page.get_by_role("button", name="Onboard").click()
+    page.get_by_role("button", name="Offer this machine").click()
     expect(page.get_by_text("now offers these resources")).to_be_visible()
 
 
@@ -123,15 +123,15 @@ def test_four_lines_run_the_example_in_the_dashboard_and_in_the_admin(stock: Sto
         stock.says(stock.start("celery -A dmsweb inspect ping --timeout 5"), "pong")
         wait_for(lambda: tasks_of(flower), what="Flower's first task")
 
-        window.open("/").get_by_role("link", name="Onboard this machine").click()
+        window.open("/").get_by_role("link", name="Offer this machine").click()
         onboard(page)
         run_example(window.open("/deployments/new/"), "#deployment-head .page-title", worker)
         wait_for(lambda: set(STARTING) <= tasks_of(flower), what="the tasks of the start in Flower")
         assert "hello from" in stock.site.cli("logs", "hello").stdout
 
-        window.open("/admin/").get_by_role("button", name=re.compile("^Offboard ")).click()
+        window.open("/admin/").get_by_role("button", name=re.compile("^Stop offering ")).click()
         stock.site.cli("delete", "hello")
-        page.get_by_role("link", name=re.compile("^Onboard ")).click()
+        page.get_by_role("link", name=re.compile("^Offer ")).click()
         onboard(page)
         page.get_by_role("link", name="Deploy", exact=True).click()
         run_example(page, "#panel-state", worker)

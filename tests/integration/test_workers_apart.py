@@ -157,11 +157,11 @@ def fits(window: Visitor) -> None:
 def onboard(window: Visitor, name: str) -> None:
     page = window.open("/nodes/")
     page.get_by_role("main").get_by_role("link", name=name, exact=True).click()
-    page.get_by_role("link", name="Onboard", exact=True).click()
+    page.get_by_role("link", name="Offer this machine", exact=True).click()
     page.get_by_label("CPU").fill("1")
     page.get_by_label("Memory").fill("3")
     page.get_by_label("Disk").fill("1")
-    page.get_by_role("button", name="Onboard", exact=True).click()
+    page.get_by_role("button", name="Offer this machine", exact=True).click()
     expect(page.locator("#node-head")).to_contain_text("Ready")
 
 

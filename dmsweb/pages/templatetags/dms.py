@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -230,6 +230,12 @@ def meter(reading: Meter) -> dict[str, Any]:
     return {"meter": reading}
 
 
+@register.filter
+def kinds(readings: Iterable[Meter]) -> set[str]:
+    """Return the kinds of the parts that the meters draw, for their legend."""
+    return {part.kind for reading in readings for part in reading.segments}
+
+
 @register.simple_tag(takes_context=True)
 def query(context: dict[str, Any], **changes: Any) -> str:
     """Return the current query string with `changes`; None removes a key."""
@@ -344,5 +350,5 @@ register.filter("allocation_id", public_id)
 
 @register.filter
 def allocation_name(key: str) -> str:
-    """Return the part `node.allocation` of a full allocation id."""
-    return public_id(key).partition("_")[2] or key
+    """Return the name of the service or task in a full allocation id."""
+    return public_id(key).partition("_")[2].partition(".")[2] or key

@@ -155,7 +155,9 @@ def _judge_percent(percent: float, facts: Facts) -> Iterable[Reason]:
                 name,
                 needed=show(getattr(wanted, member)),
                 available=show(most),
-                hint="ask for less, or stop some of your work here",
+                hint=f"ask for {show(most)} or less"
+                if getattr(facts.needed, member) > most
+                else "ask for less, or stop some of your work here",
             )
 
 

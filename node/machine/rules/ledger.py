@@ -27,6 +27,8 @@ from node.machine.rules.resources import (
 )
 
 NOTHING: Final = Resources()
+# So begins the hint for a demand that the empty machine could not meet either.
+TOO_SMALL: Final = "this machine is too small"
 # Resources that can be split in any way, unlike GPUs.
 UNITS: Final = ("cpu_centicores", "ram_bytes", "disk_bytes")
 # These hold disk space without a line in the ledger. Each comes with the command that shows it.
@@ -155,12 +157,21 @@ def decide(
         for item in items
     }
     total = sum_of([replace(amount, gpus=()) for amount in given.values()])
-    reasons.update(dict.fromkeys(_beside_data(gap, view) for gap in quantity_gaps(view.free, total)))
-    reasons.update(dict.fromkeys(machine_gaps(headroom, total)))
+    short = [_beside_data(gap, view) for gap in quantity_gaps(view.free, total)]
+    reasons.update(dict.fromkeys(_for_good([*short, *machine_gaps(headroom, total)], view.onboarded, total)))
     reasons.update(dict.fromkeys(missing))
     if reasons:
         raise Shortage(tuple(reasons))
     return given
+
+
+def _for_good(gaps: Sequence[Reason], offer: Resources, need: Resources) -> list[Reason]:
+    """Return the gaps. Those that neither waiting nor deleting can close say so in their hint."""
+    most = {gap.path: gap.available for gap in quantity_gaps(offer, need)}
+    return [
+        replace(gap, hint=f"{TOO_SMALL}: ask for {most[gap.path]} or less") if gap.path in most else gap
+        for gap in gaps
+    ]
 
 
 def _with_portions(need: Resources, portions: tuple[Gpu, ...]) -> Resources:

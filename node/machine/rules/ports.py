@@ -199,7 +199,7 @@ def ports_reason(count: int, free: int, allowed: PortRange) -> Reason:
         message=f"failed to allocate {count} ports: {free} of [{allowed}] are free",
         needed=f"{count} dynamic ports",
         available=str(free),
-        hint="ask for fewer ports, or release some",
+        hint="ask for fewer ports" + (", or release some" if count <= allowed.free_count({}) else ""),
     )
 
 

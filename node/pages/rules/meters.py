@@ -46,15 +46,15 @@ class Meter:
         """The sentence beside the meter, and what a screen reader says."""
         total = self._show(self.total)
         unit = "core" if (total, self.unit) == ("1", "cores") else self.unit
-        parts = [f"{self._show(self.allocated)} of {total} {unit} allocated"]
+        parts = [f"{self._show(self.allocated)} of {total} {unit} in use"]
         if self.committed:
-            parts.append(f"{self._show(self.committed)} committed")
+            parts.append(f"{self._show(self.committed)} reserved")
         if self.volumes:
             parts.append(f"{self._show(self.volumes)} in volumes")
         if self.images:
             parts.append(f"{self._show(self.images)} in images")
         if self.kept_containers:
-            parts.append(f"{self._show(self.kept_containers)} in kept containers")
+            parts.append(f"{self._show(self.kept_containers)} in stopped deployments")
         if self.others:
             shared = " and shared" if self.unit == "cores" else ""
             parts.append(f"{self._show(self.others)} used by others{shared}")

@@ -122,7 +122,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
     "onboard": Action("Offer this machine", "plug", "is offered"),
     "offboard": Action("Stop offering", "plug-connected-x", "is no longer offered"),
     "drain": Action("Drain", "player-pause", "is draining"),
-    "resume": Action("Resume", "player-play", "takes work again"),
+    "resume": Action("Take work again", "player-play", "takes work again"),
 }
 
 

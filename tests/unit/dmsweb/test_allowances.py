@@ -149,7 +149,9 @@ def test_the_admins_field_is_what_everybody_may(people):
 def test_the_page_shows_gives_and_withdraws(people):
     path = f"/nodes/{people.node.pk}/"
     alice = people.client("alice")
-    assert "This node has no allowances. Workloads run without privileges" in alice.get(path).content.decode()
+    assert (
+        "This machine has no allowances. Workloads run without privileges" in alice.get(path).content.decode()
+    )
     wrong = alice.post(path, {"allowance": "host_paths", "path": "media", "whom": "bob, nobody"})
     assert wrong.status_code == 422
     form = wrong.context["allowances"]["form"]

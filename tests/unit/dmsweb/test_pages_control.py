@@ -196,6 +196,6 @@ def test_what_cannot_be_done_to_an_allocation_is_said_on_its_page(people):
     assert people.client("charlie").post(path, {"act": "stop", "allocation": "here.one"}).status_code == 404
     Deployment.objects.filter(pk=deployment.pk).update(status="ShuttingDown")
     late = client.post(path, {"act": "restart", "allocation": "here.one"}, follow=True)
-    assert b"wait until the deployment is Running" in late.content
+    assert b"start it again when it has ended: <a href=" in late.content
     assert b"control-dialog&quot;" not in late.content
     assert b'data-open="control-dialog"' not in late.content

@@ -189,5 +189,5 @@ def test_what_is_drawn_are_the_sites_and_the_links_that_were_measured(people):
 
 def test_where_nobody_is_known_the_drawing_says_so_and_is_ready_for_the_first_site(people):
     page = said(people.client("alice").get("/peers/topology/"))
-    assert "No peers yet" in page.split('id="topology-states"')[1].split("</section>")[0]
+    assert "No other sites yet" in page.split('id="topology-states"')[1].split("</section>")[0]
     assert 'id="topology"' in page and "dms/topology.js" in page

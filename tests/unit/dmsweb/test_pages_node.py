@@ -61,12 +61,12 @@ def test_the_node_page_shows_ledger_ports_and_events(people):
     path = f"/nodes/{people.node.pk}/"
     for name in ("alice", "bob"):
         page = people.client(name).get(path).content.decode()
-        assert "here.hello" in page
+        assert ">hello<" in page
         assert "20000" in page
-        assert "2 cores onboarded" in page
-        assert "0.5 of 2 cores allocated" in page
+        assert "2 cores offered" in page
+        assert "0.5 of 2 cores in use" in page
     stranger = people.client("charlie").get(path).content.decode()
-    assert "here.hello" not in stranger
+    assert ">hello<" not in stranger
     assert "20000" not in stranger
 
 
@@ -211,7 +211,7 @@ def test_the_list_says_since_when_a_machine_is_away_and_which_is_the_host(people
             last_seen_at=now - seen, left_at=None if left is None else now - left
         )
         page = people.client("alice").get("/nodes/").content.decode()
-        assert "host node" in page
+        assert "runs the site" in page
         row = page.partition(f'id="node-{further.pk}"')[2].partition("</tr>")[0]
         assert word in row
         assert "for <time" in row
@@ -231,7 +231,7 @@ def test_the_command_for_a_machine_is_shown_once_or_what_is_missing(people, monk
     assert "./dms worker --node two --join" in page
     assert "look" in page
     assert "--join" not in alice.get("/nodes/").content.decode()
-    assert "Add a node" not in people.client("bob").get("/nodes/").content.decode()
+    assert "Add a machine" not in people.client("bob").get("/nodes/").content.decode()
 
 
 def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people, monkeypatch):
@@ -240,7 +240,7 @@ def test_all_capabilities_of_the_node_do_not_suffice_to_invite_a_machine(people,
     monkeypatch.setenv("DMS_ADVERTISE", "https://dms.example.org")
     grant(people.node.identity, people.identity("bob").did, ["/dms/node"], timedelta(hours=1))
     bob = people.client("bob")
-    assert "Add a node" not in bob.get("/nodes/").content.decode()
+    assert "Add a machine" not in bob.get("/nodes/").content.decode()
     assert bob.post("/nodes/invite/").status_code == 403
     tokens = {
         "bob's": (people.bob, (), 403),

@@ -28,7 +28,7 @@ def said(answer) -> str:
 
 def test_the_empty_page_teaches_who_may_see_it_and_tells_others(people):
     page = said(people.client("alice").get("/peers/"))
-    assert "./dms invite" in page
+    assert "No other sites yet" in page and "Invite a site" in page
     assert 'href="/peers/"' in page
     page = said(people.client("bob").get("/peers/"))
     assert "/dms/node/peers/list" in page

@@ -142,7 +142,7 @@ def test_a_meter_never_leaves_its_bar(total, allocated, committed, others):
 
 def test_a_meter_says_its_numbers():
     reading = Meter("CPU", 1600, 720, 190, 100, "cores", "")
-    assert reading.text == "7.2 of 16 cores allocated · 1.9 committed · 1 used by others and shared"
+    assert reading.text == "7.2 of 16 cores in use · 1.9 reserved · 1 used by others and shared"
     assert [part.kind for part in reading.segments] == ["allocated", "committed", "others"]
 
 

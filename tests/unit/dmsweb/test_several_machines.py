@@ -52,7 +52,23 @@ def test_a_project_that_fits_on_no_single_machine_is_refused_with_the_choices(pe
     for reasons in (plan["reasons"], deployment.reasons):
         assert [reason["check"] for reason in reasons] == ["cpu", "cpu", "one_machine"]
         assert "proxy, app need one machine" in reasons[-1]["message"]
-        assert all(choice in reasons[-1]["hint"] for choice in ("ask for less", "--queue", "x-dms"))
+        assert all(choice in reasons[-1]["hint"] for choice in ("ask for less", "larger machine", "x-dms"))
+        assert "--queue" not in reasons[-1]["hint"]
+        assert {reason["hint"] for reason in reasons[:2]} == {
+            "no machine is this large: ask for 1 core or less"
+        }
+    assert "no machine is this large" in deployment.reason
+
+
+def test_waiting_is_advised_only_for_a_machine_that_is_large_enough(people) -> None:
+    Onboarding.objects.filter(node=people.node).update(cpu_centicores=200)
+    deployment_advance(ask(people, "new", project())["EnsembleID"])
+    hints = {reason["hint"].partition(";")[0] for reason in ask(people, "plan", project())["reasons"]}
+    assert hints == {
+        "ask for 0.2 cores or less, or wait until more is free",
+        "this machine is too small: ask for 1 core or less",
+        "ask for less, or add a larger machine, or wait for room with ./dms deploy --queue",
+    }
 
 
 def test_plan_answer_and_pages_warn_of_several_machines(people) -> None:

@@ -75,6 +75,12 @@ def test_use_as_people_read_it() -> None:
     assert kinds["ram_bytes"].of(GIB, UNLIMITED) == "1 GiB, no limit"
 
 
+def test_nobody_is_told_to_stop_others_for_what_exceeds_the_limit_alone() -> None:
+    limits, used = Limits(cpu_centicores=200), Amounts(cpu_centicores=100)
+    hints = [broken(limits, used, Amounts(cpu_centicores=more), None)[0].hint for more in (150, 400)]
+    assert [hint.partition(",")[0] for hint in hints] == ["stop a deployment", "request 2 cores or less"]
+
+
 def test_a_running_time_beyond_the_limit_is_named() -> None:
     (reason,) = broken(Limits(running_time_s=60), Amounts(), Amounts(1), 61)
     assert reason.check == "quota.running_time"
