@@ -187,6 +187,9 @@ class DeploymentDetailSerializer(DeploymentSerializer):
     source = serializers.CharField(read_only=True, help_text="The YAML as submitted.")  # type: ignore[assignment]
     ensemble = serializers.JSONField(read_only=True, help_text="The parsed ensemble (V1).")
     manifest = serializers.SerializerMethodField()
+    machines_allowed = serializers.CharField(
+        source="machines", read_only=True, help_text="Whose machines it may use: any, accepted or own."
+    )
     price = serializers.SerializerMethodField(
         help_text="The sum of its bids for an hour: amounts by currency, unpriced (parts without a price), words."
     )
@@ -242,6 +245,7 @@ class DeploymentDetailSerializer(DeploymentSerializer):
             "source",
             "ensemble",
             "manifest",
+            "machines_allowed",
             "price",
         )
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple, TypedDict
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.rules.reasons import PASSING, Line, complete
 from node.capability.rules.money import Money, Total
@@ -54,7 +55,7 @@ class Reach:
             return complete(where | {"check": OWN_ONLY, "message": self.own_only})
         price = Total.of([offer.price]).words
         text = f"{name} could run it{f' ({price})' if price else ''}, but {self.person} has not accepted that site"
-        hint = f"{self.person} can accept {name} on the page “Where my work runs”"
+        hint = f"{self.person} can accept it: {DMS} accept-site {offer.site}"
         # A deployment in the queue keeps waiting, because the person may still accept.
         return complete(where | {"check": CONSENT, "message": text, "hint": hint, "passing": PASSING})
 
@@ -96,6 +97,6 @@ def consent_refusal(person: str, strangers: Sequence[Stranger]) -> Refusal:
         CONSENT_NEEDED,
         f"it would run at {names}, whose owner can read its files and secrets, and {person} has not accepted that",
         status=409,
-        hint=f"{person} can accept it on a page, or with /dms/node/deployment/consent/accept",
+        hint=f"{person} can accept it: {DMS} accept-site {strangers[0]['site']}",
         consent=list(strangers),
     )

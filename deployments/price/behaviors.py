@@ -6,6 +6,7 @@ from typing import Any
 
 from pydantic import Field
 
+from deployments.consent.rules import Machines
 from deployments.price.services import limit_set, question_of
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
@@ -19,6 +20,7 @@ class PriceRequest(Message):
     """An ensemble that the caller may deploy."""
 
     ensemble: str | dict[str, Any] = Field(alias="Ensemble", description="As in `/dms/node/deployment/new`.")
+    machines: Machines | None = Field(None, alias="Machines", description="As in `/dms/node/deployment/new`.")
 
 
 class PriceLimitRequest(Message):
@@ -42,7 +44,8 @@ class PriceResponse(Message):
 @behavior("/dms/node/deployment/price", request=PriceRequest, response=PriceResponse)
 def deployment_price(call: Call, request: PriceRequest) -> PriceResponse:
     """Say whether an ensemble costs more than the amount above which you want to be asked."""
-    found = question_of(call.invoker, call.node, request.ensemble)
+    machines = Machines.meant(request.machines, call.source)
+    found = question_of(call.invoker, call.node, request.ensemble, machines=machines)
     return PriceResponse(
         limit=found.limit.document() if found.limit else {},
         price=found.total.document() if found.total else {},

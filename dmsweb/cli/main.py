@@ -95,6 +95,18 @@ VERBS: dict[str, tuple[str, str]] = {
         "dmsweb.cli.accounts.price:ask_above",
         "Set the price above which you are asked before something is deployed.",
     ),
+    "own-machines": (
+        "dmsweb.cli.accounts.consent:own_machines",
+        "Keep your work, or a team's, on this site.",
+    ),
+    "accept-site": (
+        "dmsweb.cli.accounts.consent:accept_site",
+        "Let a site run the work that you start from pages.",
+    ),
+    "lending": (
+        "dmsweb.cli.node.lending:lending",
+        "Show what runs here for other sites; pause or resume that.",
+    ),
     "get": ("dmsweb.cli.deployment.lists:get", "List deployments, allocations, nodes, bids or events."),
     "ps": ("dmsweb.cli.deployment.services:ps", "List what runs, or the services of a deployment."),
     "ls": ("dmsweb.cli.deployment.overview:ls", "List the newest deployments, also ended ones."),
@@ -211,7 +223,7 @@ SECTIONS = {
     "Use what runs": "exec cp open publish service-token forward",
     "Keep": "volume image images pull secret registry template",
     "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow worker logger",
-    "Other sites": "invite join peers",
+    "Other sites": "invite join peers lending own-machines accept-site",
     "People and rights": "login logout user role team cap key audit",
     "Build on it": "behaviors actor test bench testbed",
 }

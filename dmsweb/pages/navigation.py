@@ -64,7 +64,7 @@ SECTIONS: Final = {
                 Page("Topology", "topology", needs=SEES_PEERS),
             ),
         ),
-        Page("Lending", "lending", "heart-handshake", ROOT),
+        Page("Lending", "lending", "heart-handshake", "/dms/node/onboarding/lending/status"),
         Page("Usage", "usage", "chart-line", "/dms/node/usage/list", "u"),
     ),
     "Site": (

@@ -114,6 +114,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/image/delete": "delete the image {Name}",
     "/dms/node/image/pull": "pull the image {Name}",
     "/dms/node/logger/config": "change how the node logs",
+    "/dms/node/onboarding/lending/pause": Either("Pause", True, "pause lending", "resume lending"),
     "/dms/node/onboarding/offboard": "stop offering [{Node:node}|the machine]",
     "/dms/node/onboarding/onboard": "offer [{Node:node}|the machine]",
     "/dms/node/peers/accept": "join this site",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.urls import include, path
 
 from deployments.consent.views import work_places
+from deployments.lending.views import lending
 from deployments.pages.quota import quota_page
 from deployments.price.views import price_limit
 from dmsweb.accounts import views as people
@@ -28,6 +29,7 @@ urlpatterns = [
     path("deployments/<str:pk>/publish/<str:allocation>/<int:port>/", publish_port, name="publish-port"),
     path("open/<str:name>/", open_name, name="open"),
     path("tls/allowed", tls_allowed),
+    path("lending/", lending, name="lending"),
     path("account/quota/", quota_page, name="quota"),
     path("account/price/", price_limit, name="price-limit"),
     path("account/machines/", work_places, name="work-places"),

@@ -8,7 +8,9 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
+from capabilities.services import is_root
 from deployments.bids.rules.request import Requested, RequestedNode
+from deployments.models import LendingPause
 from node.capability.rules.preferences import Facts, compare
 from node.machine.rules.resources import Resources, sum_of
 from node.machine.services.balance import account_of
@@ -17,6 +19,15 @@ from node.models import Node, Reservation
 from node.selectors import onboarded
 from node.volume.services import volumes_bytes
 
+PAUSED = Reason(
+    "lending", "the owner of this node has paused lending", hint="wait in the queue, or ask the node's owner"
+)
+
+
+def is_paused_for(owner: Identity) -> bool:
+    """Say whether the pause of lending keeps this owner's new work away. It never concerns this site's own people."""
+    return owner.kind == Identity.Kind.PEER and LendingPause.objects.exists() and not is_root(owner)
+
 
 class OwnerPreferences:
     """Checks ensemble nodes of one orchestrator against the preferences of a node's owner; reads the database once."""
@@ -24,6 +35,7 @@ class OwnerPreferences:
     def __init__(self, node: Node, owner: Identity, requested: Requested, *, empty: bool = False) -> None:
         """With `empty`, check as if nothing ran on the node, and for any time of day."""
         self._node, self._empty, self._taken = node, empty, Resources()
+        self._paused = (PAUSED,) if not empty and is_paused_for(owner) else ()
         if node.preferences:
             used = []
             if not empty:
@@ -43,10 +55,10 @@ class OwnerPreferences:
     def reasons(self, asked: RequestedNode) -> tuple[Reason, ...]:
         """Return every preference that excludes this ensemble node beside those taken before it."""
         if not self._node.preferences:
-            return ()
+            return self._paused
         executors = frozenset(name for name, _ in asked.executors)
         facts = replace(self._facts, needed=sum_of([self._taken, *asked.parts]), executors=executors)
-        return tuple(compare(self._node.preferences, facts, passing=not self._empty))
+        return (*self._paused, *compare(self._node.preferences, facts, passing=not self._empty))
 
     def take(self, asked: RequestedNode) -> None:
         """Count an ensemble node as taken, for the checks that follow."""

@@ -12,6 +12,7 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_unlock
 from deployments.bids.services.predecessors import claimant_of
+from deployments.bids.services.preferences import PAUSED, is_paused_for
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.parts import part_of
 from deployments.models import Allocation, Bid, BidRequest, Deployment
@@ -44,7 +45,10 @@ def bids_take(
     """Return this site's node for each ensemble node, and the request that they have bid for.
 
     Raise Refusal `no_bid` (also for a bid that was used), `bid_expired`, `not_as_bid` or `confinement`.
+    A pause of lending also withdraws the bids that were made before it.
     """
+    if is_paused_for(invoker):
+        raise Refusal("declined", PAUSED.message, status=409, hint=PAUSED.hint, reasons=(PAUSED,))
     request = BidRequest.objects.filter(
         site=invoker.did, ensemble_id=chosen.ensemble_id, round=chosen.nonce
     ).first()

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.accounts.consent import machines
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
 from node.capability.rules.money import ABOVE_LIMIT, Money, Unclear
@@ -42,7 +43,7 @@ def _tell(out: Output, limit: dict[str, str]) -> None:
         out.line("you are never asked about the price")
 
 
-def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool) -> bool:
+def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own: bool = False) -> bool:
     """Ask about the price before files are uploaded. Return whether the person agrees; raise Refusal if not.
 
     `call_agreed` asks whoever was not asked here.
@@ -50,7 +51,7 @@ def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool) -> b
     if yes:
         return True
     try:
-        why = session.call(PRICE, {"Ensemble": ensemble}).get("Ask")
+        why = session.call(PRICE, {"Ensemble": ensemble, **machines(own=own)}).get("Ask")
     except Refusal as refusal:
         if refusal.status in NOT_ASKED:
             return False

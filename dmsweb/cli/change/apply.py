@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.deploy import submit
@@ -33,6 +34,7 @@ from dmsweb.cli.files.luggage import Luggage
 )
 @click.option("--pull", is_flag=True, help="Also replace the services whose tag has moved in its registry.")
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
+@own_machines_option
 @change_options
 def apply(
     session: Session,
@@ -43,13 +45,14 @@ def apply(
     base: int | None,
     pull: bool,
     strict: bool,
+    own_machines: bool,
     how: How,
 ) -> None:
     """Invoke /dms/node/deployment/update/plan, and then /dms/node/deployment/update or /dms/node/deployment/new."""
     luggage = Luggage(site=session)
     text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
     luggage.upload(session)  # the site compares the contents of files
-    payload: dict[str, Any] = {"Ensemble": text, "Pull": pull}
+    payload: dict[str, Any] = {"Ensemble": text, "Pull": pull, **machines(own=own_machines)}
     plan = session.call(f"{UPDATE}/plan", payload | {"Name": name})
     tell_plan(session, plan, how)
     if plan["ID"]:

@@ -101,7 +101,7 @@ def carry_out(
     told = events_so_far(session, plan["ID"]) if how.wait else 0
     answer = (
         {"ID": plan["ID"], "Version": plan["Base"]["number"], "Changed": False}
-        if idle
+        if idle and "Machines" not in payload
         else call_agreed(session, path, asked, yes=how.yes)
     )
     result = {"id": answer["ID"], "version": answer["Version"], "changed": answer["Changed"]}

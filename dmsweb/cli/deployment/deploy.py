@@ -7,6 +7,7 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
+from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
@@ -55,6 +56,7 @@ from dmsweb.cli.files.luggage import Luggage
 @click.option(
     "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
 )
+@own_machines_option
 @agreed
 def deploy(
     session: Session,
@@ -71,14 +73,15 @@ def deploy(
     strict: bool,
     wait: bool,
     timeout: float,
+    own_machines: bool,
     yes: bool,
 ) -> None:
     """Invoke /dms/node/deployment/new."""
     luggage = Luggage(site=session)
     text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
-    yes = consent(session, text, yes=yes)
+    yes = consent(session, text, yes=yes, own=own_machines)
     luggage.upload(session)
-    payload: dict[str, Any] = {"Ensemble": text}
+    payload: dict[str, Any] = {"Ensemble": text, **machines(own=own_machines)}
     if name:
         payload["Name"] = name
     if deadline is not None:

@@ -10,6 +10,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.common.completion import deployment_names
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
@@ -71,6 +72,7 @@ def _drain_line(answer: dict[str, Any]) -> str:
 @click.option("--name", default="", help="Name of the deployment, as for deploy.")
 @click.option("--queue", is_flag=True, help="Plan as for deploy --queue.")
 @click.option("--replace", is_flag=True, help="Plan as for deploy --replace.")
+@own_machines_option
 def plan(
     session: Session,
     deployment: str,
@@ -81,17 +83,18 @@ def plan(
     name: str,
     queue: bool,
     replace: bool,
+    own_machines: bool,
 ) -> None:
     """Invoke /dms/node/deployment/plan. Exit with code 1 if the ensemble cannot be placed now."""
     if deployment:
-        if any((files, profiles, env_files, strict, name, queue, replace)):
+        if any((files, profiles, env_files, strict, name, queue, replace, own_machines)):
             raise click.UsageError("give a DEPLOYMENT or the options for an ensemble, not both")
         _next_step(session, deployment)
         return
     text, warnings = text_of(
         session, Source(files, profiles, env_files), Luggage(site=session), strict=strict
     )
-    asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace}
+    asked = {"Ensemble": text, "Name": name, "Queue": queue, "Replace": replace, **machines(own=own_machines)}
     made = session.call("/dms/node/deployment/plan", {key: value for key, value in asked.items() if value})
     tell_placement(session, made.get("warnings", []))
     answer = {"warnings": warnings} | made

@@ -16,6 +16,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import parse
 from deployments.formats.ignore import Ignored
+from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.common.command_line import split_of
 from dmsweb.cli.common.options import Finite, Seconds
@@ -161,6 +162,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
+@own_machines_option
 @agreed
 def run(
     session: Session,
@@ -185,6 +187,7 @@ def run(
     ram: str,
     memory: str | None,
     tty: bool,
+    own_machines: bool,
     yes: bool,
     **options: Any,
 ) -> None:
@@ -227,6 +230,7 @@ def run(
     try:
         back = Results(session, wanted) if wanted and not detach else None
         payload: dict[str, Any] = {"Queue": True} if queue else {}
+        payload |= machines(own=own_machines)
         if deadline is not None:
             payload["DeadlineSeconds"] = deadline
         if service:
@@ -236,7 +240,7 @@ def run(
             accepted = submit_one_off(session, payload, deployment, files, yes=yes)
         else:
             parse(text).required()
-            yes = consent(session, text, yes=yes)
+            yes = consent(session, text, yes=yes, own=own_machines)
             if folder is not None:
                 digest, bytes_ = _brought(session, folder)
                 size = disk or f"{bytes_ + ROOM_BYTES}B"

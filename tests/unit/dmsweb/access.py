@@ -96,6 +96,7 @@ V: /dms/team/member /dms/team/new /dms/team/remove /dms/token/list /dms/token/ne
 V: /dms/node/usage/list /dms/node/queue/list
 V: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list /public/hello /public/status
 OP: /dms/node/bids/list /dms/node/bids/requests
+OP: /dms/node/onboarding/lending/status /dms/node/onboarding/lending/pause
 OP: /dms/node/benchmark /dms/node/capability/set /dms/node/drain /dms/node/logger/config
 OP: /dms/node/logger/status /dms/node/metrics/get /dms/node/onboarding/offboard /dms/node/onboarding/onboard
 OP: /dms/node/peers/outgoing /dms/node/peers/outgoing/again /dms/node/peers/outgoing/discard
@@ -226,6 +227,7 @@ V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
 D: account/machines/ POST:account/machines/
 D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POST:vm-images/
+OP: lending/ POST:lending/
 OP: POST:queue/ POST:account/quota/ POST:nodes/<uuid:pk>/benchmark/ POST:nodes/<uuid:pk>/capability/
 OP: POST:nodes/<uuid:pk>/drain/ POST:nodes/<uuid:pk>/offboard/ POST:nodes/<uuid:pk>/onboard/
 OP: POST:peers/messages/act/ POST:peers/ping/

@@ -61,6 +61,8 @@ PAGES: Final[Mapping[str, Page | None]] = {
     **_each(Page("Machines", "nodes"), "get nodes", "onboard", "drain", "allow", "invite --worker"),
     **_each(Page("Machines", "nodes"), "preferences", "capability", "benchmark"),
     **_each(Page("Sites", "peers"), "invite", "join", "peers"),
+    **_each(Page("Lending", "lending"), "lending"),
+    **_each(Page("Where my work runs", "work-places"), "own-machines", "accept-site"),
     **_each(Page("Messages", "messages"), "peers outgoing"),
     **_each(Page("People", "people"), "user", "role"),
     **_each(Page("Teams", "teams"), "team"),

@@ -1,0 +1,1 @@
+"""The work that this site runs for other sites, and the pause of that."""

@@ -1,0 +1,70 @@
+"""The page "Lending"."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect, render
+from django.utils import timezone
+from django.views.decorators.http import require_http_methods
+
+from capabilities.caller import identity_of
+from deployments.lending import rules
+from deployments.lending.behaviors import PAUSE, STATUS
+from deployments.lending.messages import LentMachine
+from deployments.lending.selectors import core_hours_given, lending_of
+from node.pages.requests import demand, invoke, refusals_told
+from node.selectors import host_node
+
+SHUTDOWN = "/dms/node/deployment/shutdown"
+DAYS = 30
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def lending(request: HttpRequest) -> HttpResponse:
+    """Show what runs here for other sites. A POST pauses, resumes, or stops one of their deployments."""
+    demand(request, STATUS)
+    if request.method == "POST":
+        with refusals_told(request):
+            _act(request)
+        return redirect("lending")
+    now = lending_of(identity_of(request))
+    by_day, by_site = core_hours_given(timezone.now(), DAYS)
+    top = rules.ceiling(max(by_day.values()))
+    context = {
+        "now": now,
+        "host": host_node(),
+        "machines": [(one, _portions(one)) for one in now.machines],
+        "prices": sorted({one.price for one in now.machines}),
+        "days": DAYS,
+        "given": rules.hours(sum(by_day.values())),
+        "given_to": [
+            (name, rules.hours(by_site[name])) for name in sorted(by_site, key=lambda one: -by_site[one])
+        ],
+        "bars": rules.bars(by_day, top),
+        "axis": [rules.hours(value) for value in (top, top / 2, 0)],
+    }
+    return render(request, "deployments/lending.html", context)
+
+
+def _act(request: HttpRequest) -> None:
+    if key := request.POST.get("stop"):
+        invoke(request, SHUTDOWN, {"ID": key})
+        messages.info(request, "It is being stopped, and its site is told.")
+    elif wish := request.POST.get("pause"):
+        invoke(request, PAUSE, {"Pause": wish == "1"})
+        if wish != "1":  # the page itself says that lending is paused
+            messages.success(request, "Your machines take work from other sites again.")
+
+
+def _portions(machine: LentMachine) -> list[rules.Portion]:
+    amounts = (machine.offered, machine.lent, machine.own)
+    found = (
+        rules.Portion("Cores", "cores", *(one.cpu_centicores for one in amounts)),
+        rules.Portion("Memory", "GiB", *(one.ram_bytes for one in amounts)),
+        rules.Portion("Disk", "GiB", *(one.disk_bytes for one in amounts)),
+        rules.Portion("GPUs", "", *(one.gpus for one in amounts)),
+    )
+    return [one for one in found if one.offered]

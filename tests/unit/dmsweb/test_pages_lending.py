@@ -1,0 +1,89 @@
+"""The page "Lending" shows an owner the work of other sites, and "Where my work runs" shows people their choices."""
+
+from __future__ import annotations
+
+import pytest
+
+from capabilities.models import Identity
+from deployments.engine.advance import deployment_advance
+from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule
+from node.actors.invocation import invoke
+from node.models import Peer
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.played_orchestrator import Orchestrator
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def guest(people, monkeypatch: pytest.MonkeyPatch) -> Orchestrator:
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    lab = world.make_owner("physics-lab")
+    lab.kind = Identity.Kind.PEER
+    lab.save()
+    found = Orchestrator(lab, people.node, world.ensemble({"fit": world.allocation("service")}))
+    found.run("fit")
+    return found
+
+
+def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):
+    own = world.ensemble({"of-bob": world.allocation("service")})
+    deployment_advance(world.submit(people.node, people.identity("bob"), own).pk)
+    page = people.client("alice").get("/lending/").content.decode()
+    assert 'aria-label="Stop fit of physics-lab"' in page
+    assert "0.5 of 2 lent · 0.5 yours" in page
+    assert "of-bob" not in page
+    assert people.client("bob").get("/lending/").status_code == 403
+
+
+def test_the_owner_pauses_stops_and_resumes(people, guest):
+    browser = people.client("alice")
+    for _ in range(2):
+        page = browser.post("/lending/", {"pause": "1"}, follow=True).content.decode()
+    assert "alice paused lending" in page
+    assert LendingPause.objects.count() == 1
+    assert not guest.job.stopping
+    browser.post("/lending/", {"stop": guest.key})
+    assert guest.job.stopping
+    assert "Pause lending" in browser.post("/lending/", {"pause": "0"}, follow=True).content.decode()
+    assert not LendingPause.objects.exists()
+
+
+def test_a_person_accepts_a_site_and_takes_that_back(people):
+    did = Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello").did
+    browser = people.client("bob")
+    assert (
+        "Take back physics-lab"
+        in browser.post("/account/machines/", {"accept": did}, follow=True).content.decode()
+    )
+    assert AcceptedSite.objects.get().identity == people.identity("bob")
+    assert "physics-lab" not in people.client("charlie").get("/account/machines/").content.decode()
+    browser.post("/account/machines/", {"withdraw": did})
+    assert not AcceptedSite.objects.exists()
+
+
+def test_only_the_managers_of_a_team_choose_for_it(people):
+    for path, payload in (
+        ("organisation/new", {"Name": "lab"}),
+        ("team/new", {"Name": "lab/x"}),
+        ("organisation/member", {"Organisation": "lab", "User": "bob"}),
+    ):
+        invoke(identity=people.identity("alice"), path=f"/dms/{path}", payload=payload, source="rest")
+    chosen = {"only": "1", "team": "lab/x"}
+    assert (
+        "may not change lab"
+        in people.client("bob").post("/account/machines/", chosen, follow=True).content.decode()
+    )
+    assert not OwnMachinesRule.objects.exists()
+    people.client("alice").post("/account/machines/", chosen)
+    assert "its secrets stay" in people.client("bob").get("/account/machines/").content.decode()
+
+
+def test_the_rest_resource_takes_and_shows_the_choice(people):
+    asked = {"ensemble": world.ensemble({"one": world.allocation()}), "machines": "own"}
+    browser = people.client("bob")
+    assert browser.post("/api/v1/deployments/", asked, content_type="application/json").status_code < 300
+    assert (
+        browser.get(f"/api/v1/deployments/{Deployment.objects.get().pk}/").json()["machines_allowed"] == "own"
+    )
