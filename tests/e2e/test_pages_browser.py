@@ -375,7 +375,7 @@ def test_every_page_is_accessible_and_fits(
     paths += ["/capabilities/?who=admin&can=/dms/node/drain"]
     tabs = ("", "logs/", "settings/", "details/")
     paths += [f"/deployments/{item['id']}/{tab}" for item in items[:1] for tab in tabs]
-    paths += ["/admin/", "/admin/deployments/deployment/"]
+    paths += ["/settings/", "/welcome/", "/admin/", "/admin/deployments/deployment/"]
     paths += [f"/admin/deployments/deployment/{item['id']}/change/" for item in items[:1]]
     with visitor(browser, site, width=width, theme=theme, state=cookies) as window:
         for path in paths:
