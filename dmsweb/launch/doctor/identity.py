@@ -21,7 +21,9 @@ def provider() -> Check:
     """Check that the provider answers and matches its settings."""
     issuer = os.environ.get("DMS_OIDC_ISSUER", "")
     if not issuer:
-        return Check(NAME, True, "no identity provider is in DMS_OIDC_ISSUER; the page Settings tests a stored one")
+        return Check(
+            NAME, True, "no identity provider is in DMS_OIDC_ISSUER; the page Settings tests a stored one"
+        )
     if not os.environ.get("DMS_OIDC_CLIENT_ID"):
         return _lack(
             f"{issuer} without DMS_OIDC_CLIENT_ID", "set the client id that the provider gave to this site"

@@ -6,12 +6,12 @@ import re
 from typing import Any
 
 from django import template
-from django.conf import settings
 
 from deployments.models import Allocation
 from deployments.pages.detail import DeploymentPage
 from deployments.pages.tabs.head import Head
 from dmsweb.proxy.rules.hosts import service_host, split
+from node.site.selectors import apps_domain
 
 register = template.Library()
 
@@ -45,4 +45,4 @@ def web_host(head: Head) -> str:
     at = head.request.get_host()
     if found.domain:
         return f"{found.domain}{split(at)[1]}"
-    return service_host(at, found.name, settings.DMS_APPS_DOMAIN) or ""
+    return service_host(at, found.name, apps_domain()) or ""
