@@ -1,0 +1,110 @@
+"""The day of a student, without a command line: a task with a folder and a secret, and a service that changes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Browser, Page, expect
+
+from tests.e2e.browser import Visitor, open_tab, visitor
+from tests.support.require import require
+from tests.support.site import Site
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+SLOW_MS = 180_000
+TOKEN = "the token of the data set"
+SCRIPT = 'mkdir out; echo "$(cat numbers.txt) with ${#DATA_TOKEN} letters" > out/sum.txt\n'
+SERVICE = "sh -c 'trap exit TERM; echo says $GREETING; sleep 600 & wait'"
+
+
+@pytest.fixture(scope="module")
+def student(site: Site, browser: Browser) -> Iterator[Visitor]:
+    require("docker")
+    with visitor(browser, site) as window:
+        page = window.page
+        page.goto(site.json("user", "invite", "--role", "deployer")["link"])
+        page.get_by_label("Name", exact=True).fill("student")
+        page.get_by_label("Password").fill("a whole day without a shell")
+        page.get_by_role("button", name="Create my account").click()
+        page.wait_for_selector(".avatar-button")
+        yield window
+
+
+def begin(window: Visitor, name: str, command: str) -> Page:
+    page = window.open("/")
+    page.get_by_role("link", name="New deployment").first.click()
+    page.get_by_label("Name", exact=True).fill(name)
+    page.get_by_label("Command").fill(command)
+    page.get_by_label("Custom size").check()
+    for label, amount in (("Cores", "0.25"), ("Memory in GiB", "0.125"), ("Disk in GiB", "0.25")):
+        page.get_by_label(label, exact=True).fill(amount)
+    return page
+
+
+def deploy(page: Page, state: str) -> None:
+    expect(page.locator("#summary:not([aria-busy]) #summary-fit")).to_contain_text("Fits now")
+    expect(page.locator("#summary-machine")).to_be_in_viewport()
+    page.get_by_role("button", name="Deploy", exact=True).click()
+    title = page.locator("#deployment-head .page-title")
+    expect(title).to_contain_text(state, timeout=SLOW_MS)
+    expect(title).to_be_in_viewport()
+
+
+def runs_with(page: Page, version: int, greeting: str) -> None:
+    """Wait on the page of a service until its update has ended, and see what it says now."""
+    expect(page.locator("#service-main")).to_contain_text(f"v{version}", timeout=SLOW_MS)
+    expect(page.locator("#update")).to_have_count(0, timeout=SLOW_MS)
+    open_tab(page, "Logs")
+    expect(page.locator("#log-text")).to_contain_text(f"says {greeting}")
+
+
+def test_a_task_with_a_folder_and_a_secret_leaves_its_results(student: Visitor, tmp_path: Path) -> None:
+    folder = tmp_path / "thesis"
+    folder.mkdir()
+    (folder / "sum.sh").write_text(SCRIPT)
+    (folder / "numbers.txt").write_text("42")
+    page = begin(student, "sums", "sh sum.sh")
+    page.set_input_files("#folder-input", folder)
+    expect(page.locator("#folder-state")).to_contain_text("thesis is at /work")
+    page.get_by_label("Results", exact=True).fill("out")
+    page.get_by_text("Add a secret").click()
+    page.get_by_label("New secret").fill("DATA_TOKEN")
+    page.get_by_label("Its value").fill(TOKEN)
+    page.get_by_role("button", name="Store the secret").click()
+    expect(page.get_by_text("DATA_TOKEN is stored")).to_be_in_viewport()
+    expect(page.get_by_role("checkbox", name="DATA_TOKEN")).to_be_checked()
+    assert TOKEN not in page.content()
+    deploy(page, "Finished")
+
+    page.locator("#deployment-head").get_by_role("link", name="Get results").click()
+    page.get_by_role("link", name="out", exact=True).click()
+    with page.expect_download() as found:
+        page.get_by_role("link", name="Download sum.txt").click()
+    assert found.value.path().read_text() == f"42 with {len(TOKEN)} letters\n"
+    assert student.complaints == []
+
+
+def test_a_service_is_changed_and_goes_back(student: Visitor) -> None:
+    page = begin(student, "greeter", SERVICE)
+    page.get_by_label("Service or task").select_option("service")
+    page.get_by_text("More options").click()
+    page.get_by_label("Variables").fill("GREETING=one")
+    deploy(page, "Running")
+
+    page.locator("#deployment-head").get_by_role("link", name="Change", exact=True).click()
+    page.locator("#service-main").get_by_label("Variables").fill("GREETING=two")
+    page.get_by_role("button", name="Review").click()
+    expect(page.locator("#fate-main")).to_contain_text("one → two")
+    expect(page.locator("#fate-main")).to_be_in_viewport()
+    page.get_by_role("button", name="Apply version 2").click()
+    runs_with(page, 2, "two")
+
+    open_tab(page, "Versions")
+    page.get_by_role("link", name="Roll back to version 1").click()
+    page.get_by_role("button", name="Roll back to version 1").click()
+    runs_with(page, 3, "one")
+    open_tab(page, "Versions")
+    expect(page.locator("#compared")).to_contain_text("two → one")
+    assert student.complaints == []
