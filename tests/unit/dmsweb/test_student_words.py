@@ -25,7 +25,9 @@ JARGON = re.compile(
     r"(?i:\b(?:ensemble|allocation|orchestrat|committing|provisioning)\w*)|\bhere\.\w|did:key|\bDID\b|\./dms "
 )
 # These keep the mission's terms: its own things one level down, the texts of versions, the ways in for programs.
-NOT_WALKED = re.compile(r"^/(api|admin|help|capabilities|account/(?!quota)|logout|static)|/(details|versions)/$")
+NOT_WALKED = re.compile(
+    r"^/(api|admin|help|capabilities|account/(?!quota)|logout|static)|/(details|versions)/$"
+)
 PAGES_MAX = 120
 
 
