@@ -25,6 +25,8 @@ class Pseudo:
         self.pid, self.handle = pty.fork()
         if self.pid == 0:
             try:
+                # A test run in the background ignores Ctrl-C, and a program in a terminal must not inherit that.
+                signal.signal(signal.SIGINT, signal.SIG_DFL)
                 # Wait for the size: a program asks for it as soon as it runs.
                 os.read(0, 1)
                 os.execvpe(argv[0], list(argv), dict(environment))  # noqa: S606
