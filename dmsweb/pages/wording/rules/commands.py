@@ -95,6 +95,8 @@ _COMMAND: Final = re.compile(
 )
 _ID: Final = re.compile(r"[0-9a-f]{8,64}")
 _ELSEWHERE_BEFORE: Final = re.compile(r"(?:\bthere|(?:^|, )at [^:]+): $")
+# The hint says that no page can do this, for example because a person has to unlock a key.
+_BY_HAND_BEFORE: Final = "on the machine itself: "
 _ELSEWHERE_AFTER: Final = re.compile(r" (?:there|at th(?:at|e other) site)\b")
 
 
@@ -112,7 +114,7 @@ def pieces(hint: str) -> Iterator[str | Command]:
         yield before
         yield Command(
             found[0].strip("`"),
-            PAGES[verb] if verb else None,
+            PAGES[verb] if verb and not before.endswith(_BY_HAND_BEFORE) else None,
             deployment=next(filter(_ID.fullmatch, words_of[1:2]), ""),
             elsewhere=bool(_ELSEWHERE_BEFORE.search(before) or _ELSEWHERE_AFTER.match(hint, found.end())),
         )
