@@ -122,7 +122,7 @@ class Stock:
         return Seen(
             image_id=key,
             names=names,
-            digests=tuple(item.get("RepoDigests") or ()),
+            digests=tuple(one for one in item.get("RepoDigests") or () if one != "<none>@<none>"),
             size_bytes=size,
             layers=(known or self._layers_of(key, size)) if shared else (),
             created_at=datetime.fromtimestamp(int(item.get("Created") or 0), UTC),
