@@ -97,7 +97,7 @@ class OnboardForm(forms.Form):
             field = next((name for word, name in _FIELDS if word in where), None)
             numbers = (
                 f" ({reason.needed} wanted, {reason.available} possible)"
-                if reason.needed and reason.available
+                if reason.needed and reason.available and reason.needed not in reason.message
                 else ""
             )
             hint = f": {reason.hint}" if reason.hint else ""
