@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from django.urls import NoReverseMatch, reverse
+from django.urls import reverse
 
 from capabilities.models import Identity
 from capabilities.services import is_root
@@ -125,11 +125,7 @@ def navigation(identity: Identity, path: str, *, staff: bool) -> Navigation:
                 granted[page.needs] = may(identity, page.needs)
             if not granted[page.needs]:
                 continue
-            try:
-                url = reverse(page.route)
-            except NoReverseMatch:
-                continue
-            everything.append(Entry(page.title, url, page.icon, page.key, below))
+            everything.append(Entry(page.title, reverse(page.route), page.icon, page.key, below))
             yield everything[-1]
 
     sections = [(title, shown) for title, pages in SECTIONS.items() if (shown := list(entries(pages)))]
