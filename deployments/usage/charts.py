@@ -48,7 +48,7 @@ def _ranked(lines: Sequence[Line], resource: Resource) -> list[Line]:
 
 @dataclass(frozen=True, slots=True)
 class Share:
-    """What one line reserves and uses now. The lengths are in percent of the longest bar."""
+    """The amounts that one line reserves and uses now. The lengths are in percent of the longest bar."""
 
     name: str
     text: str

@@ -68,7 +68,7 @@ function connect(key, source) {
 }
 
 function follow() {
-  const wanted = new Map([...document.querySelectorAll("#tail-sources [data-log]")].map((one) => [one.dataset.run, one.dataset]));
+  const wanted = new Map([...document.querySelectorAll("#tail-sources [data-log]")].map((one) => [one.dataset.instance, one.dataset]));
   for (const [key, source] of followed) {
     if (wanted.has(key)) continue;
     followed.delete(key);

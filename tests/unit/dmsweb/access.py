@@ -316,7 +316,7 @@ MANAGE: /dms/node/deployment/update/scale
 MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/run
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/
-OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/
+OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/ deployments/new/
 ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan

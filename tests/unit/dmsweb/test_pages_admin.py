@@ -116,7 +116,7 @@ def test_allocations_are_controlled_through_the_door(people, action, why):
     world.ended(row, "stopped")
     Deployment.objects.filter(pk=deployment.pk).update(status="Completed")
     again = people.client("alice").post(reverse("admin:deployments_allocation_changelist"), data, follow=True)
-    assert re.search(r'alert-error"[^>]*>.*<div>Allocation here\.hello', again.content.decode())
+    assert re.search(r'alert-error"[^>]*>.*<div>Allocation hello', again.content.decode())
 
 
 def test_release_shuts_the_holder_down(people):

@@ -106,8 +106,8 @@ def test_the_page_asks_no_more_for_more_sites(spread: Spread) -> None:
 
 def test_the_providers_page_lists_what_runs_here(spread: Spread) -> None:
     page = spread.people.client("alice").get("/jobs/").content.decode()
-    assert "front.web" in page
-    assert "back.db" not in page
+    assert "web (" in page
+    assert "db (" not in page
 
 
 @pytest.fixture
