@@ -1,0 +1,105 @@
+"""The day of somebody who owns a second machine: they pool it with a lab, see what runs on it, and pause that."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+
+import pytest
+from playwright.sync_api import Page, expect
+
+from tests.e2e.browser import Visitor, chromium, log_in, unfold, visitor
+from tests.e2e.working import deploy, ensemble, reached, shut_down
+from tests.support.engine import client
+from tests.support.site import Site, running_site
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+SERVICE = ensemble("trap exit TERM; sleep 600 & wait") | {"metadata": {"name": "spectra"}}
+
+
+@pytest.fixture
+def sites() -> Iterator[tuple[Site, Site]]:
+    """A lab without a machine to offer, and the site of the owner."""
+    client().close()
+    with ExitStack() as stack:
+        lab, home = (stack.enter_context(running_site(start=False, migrated=True)) for _ in range(2))
+        with ThreadPoolExecutor(2) as pool:
+            list(pool.map(lambda site: site.up(), (lab, home)))
+        yield lab, home
+
+
+def clean(window: Visitor) -> None:
+    assert window.violations() == []
+    assert window.overflow() <= 0
+
+
+def submit(page: Page) -> None:
+    page.get_by_role("main").locator("form button.btn-primary").first.click()
+
+
+def offer_and_pool(owner: Visitor, admin: Visitor) -> None:
+    page = owner.open("/lending/")
+    page.get_by_role("link", name="Offer this machine").click()
+    for name, amount in (("cpu", "1"), ("ram", "4"), ("disk", "10")):
+        page.locator(f"input[name={name}]").fill(amount)
+    submit(page)
+    owner.open("/lending/").get_by_role("link", name="Price and hours").click()
+    page.locator("input[name=price]").fill("2 EUR per core")
+    submit(page)
+
+    inviting = admin.open("/peers/")
+    unfold(inviting, "Invite a site")
+    inviting.get_by_role("button", name="Create a link").click()
+    link = inviting.locator("#invitation-link").inner_text()
+    owner.open("/lending/").get_by_role("link", name="Invite or join a site").click()
+    unfold(page, "Join a site")
+    page.get_by_label("Invitation link").fill(link)
+    page.get_by_role("button", name="Show the invitation").click()
+    page.get_by_role("button", name="Join", exact=True).click()
+    expect(page.locator("#peers")).to_contain_text(admin.site.url)
+
+
+def test_an_owner_pools_a_machine_sees_what_runs_on_it_and_pauses(sites: tuple[Site, Site]) -> None:
+    lab, home = sites
+    with chromium() as browser, visitor(browser, home) as owner, visitor(browser, lab) as admin:
+        log_in(owner)
+        log_in(admin)
+        offer_and_pool(owner, admin)
+        page = owner.open("/lending/")
+        expect(page.locator("#lending-head .page-title")).to_contain_text("Lending")
+        expect(page.locator("#lent-work")).to_contain_text("Nothing runs here for other sites")
+
+        form = admin.open("/deployments/new/?mode=text")
+        form.fill("#source", json.dumps(SERVICE))
+        question = form.locator("[data-consent]")
+        expect(question).to_contain_text("0.10 EUR an hour")
+        expect(question).to_contain_text("can read its files and secrets")
+        expect(question).to_be_in_viewport()
+        clean(admin)
+        question.get_by_role("checkbox").check()
+        form.get_by_role("button", name="Deploy", exact=True).click()
+        expect(form.locator("#deployment-head .page-title")).to_contain_text("Running")
+
+        row = page.locator("#lent-work tr", has_text="spectra")
+        expect(row).to_contain_text("Running")
+        expect(row).to_be_in_viewport()
+        expect(page.locator("#lending")).to_contain_text("0.05 of 1 lent")
+        clean(owner)
+        page.get_by_role("button", name="Pause lending").click()
+        expect(page.locator("#lending-paused")).to_be_in_viewport()
+        expect(row).to_contain_text("Running")
+        clean(owner)
+
+        refused = reached(lab, deploy(lab, SERVICE, Name="second"), "Failed")
+        assert "lending" in {one["check"] for one in refused["Reasons"]}
+        own = deploy(home, SERVICE, Name="own")
+        reached(home, own, "Running")
+        shut_down(home, own)
+
+        row.get_by_role("button", name="Stop").click()
+        expect(row).to_have_count(0)
+        page.get_by_role("button", name="Resume lending").click()
+        expect(page.locator("#lending-head .page-title")).to_contain_text("Lending")
+        assert owner.complaints == []
