@@ -19,7 +19,7 @@ from capabilities.services import bound_to, sees_all
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.standby import data_warnings
 from deployments.models import (
-    DOCUMENTS,
+    UNLISTED,
     Allocation,
     AllocationTombstone,
     BidRequest,
@@ -129,7 +129,7 @@ def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
         keys = {*latest[:LATEST], *latest.filter(status__in=states.UNFINISHED)[:LATEST]}
         rows = DeploymentEvent.objects.filter(deployment_id__in=keys)
     rows = rows.exclude(kind=EventKind.PROGRESS).select_related("deployment")
-    return list(rows.defer(*under("deployment", DOCUMENTS)).order_by("-at", "-id")[:count])
+    return list(rows.defer(*under("deployment", UNLISTED)).order_by("-at", "-id")[:count])
 
 
 def _deleted() -> QuerySet[Deployment, str]:

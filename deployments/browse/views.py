@@ -41,7 +41,6 @@ def volume_files(request: HttpRequest, pk: int) -> HttpResponse:
         "deployments/volume_files.html",
         post_to=request.path,
         title=volume.name,
-        above=f"Volume {volume.name}",
         above_url=reverse("volume", args=[volume.pk]),
         content=f"/api/v1/volumes/{volume.pk}/files/content/",
         upload_to=f"/api/v1{FILES}",

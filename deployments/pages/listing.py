@@ -71,6 +71,8 @@ class Row:
     # The resources that it needs until it ends.
     needed: Resources | None = None
     public: Sequence[Publication] = ()
+    # The names of its ensemble nodes that have allocations.
+    groups: frozenset[str] = frozenset()
 
     @property
     def detail(self) -> str:
@@ -149,12 +151,13 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
     queue = queue_places(deployments)
     places: dict[str, set[str]] = {}
     elsewhere: dict[str, set[str]] = {}
+    groups: dict[str, set[str]] = {}
     names = SiteNames()
     public = publications(keys)
     grouped = (
         Allocation.objects.filter(deployment__in=keys, current=True)
         .order_by()
-        .values("deployment_id", "node__name", "node__site", "status")
+        .values("deployment_id", "ensemble_node", "node__name", "node__site", "status")
         .annotate(count=Count("pk"))
     )
     gone = set(
@@ -165,6 +168,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             line["status"] = "lost"
         of = counts.setdefault(line["deployment_id"], {})
         of[line["status"]] = of.get(line["status"], 0) + line["count"]
+        groups.setdefault(line["deployment_id"], set()).add(line["ensemble_node"])
         place = _place(line["node__name"], names.name(line["node__site"]))
         places.setdefault(line["deployment_id"], set()).add(place)
         if line["node__site"]:
@@ -182,6 +186,7 @@ def deployment_rows(deployments: list[Deployment]) -> list[Row]:
             lost=counts.get(deployment.pk, {}).get("lost", 0),
             needed=needed_by(deployment),
             public=public.get(deployment.pk, ()),
+            groups=frozenset(groups.get(deployment.pk, ())),
         )
         for deployment in deployments
     ]

@@ -12,6 +12,8 @@ class Users:
     allocations: list[str] = field(default_factory=list)
     containers: list[str] = field(default_factory=list)
     others: int = 0
+    # The name of the deployment of each allocation, where it is known.
+    deployments: dict[str, str] = field(default_factory=dict)
 
     def __bool__(self) -> bool:
         return bool(self.allocations or self.containers or self.others)

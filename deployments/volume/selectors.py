@@ -127,9 +127,13 @@ def users_seen(volumes: Sequence[Volume], identity: Identity | None) -> dict[int
     """Return what mounts each volume or waits to, as far as `identity` may see it. Without one, all are counted."""
     found = mounted_by(volumes)
     wanted = {_deployment_of(key) for keys in found.values() for key in keys}
-    seen = set(visible_to(identity).filter(pk__in=wanted).values_list("pk", flat=True)) if identity else ()
-    shown = {pk: [key for key in keys if _deployment_of(key) in seen] for pk, keys in found.items()}
-    return {pk: Users(allocations=keys, others=len(found[pk]) - len(keys)) for pk, keys in shown.items()}
+    seen = dict(visible_to(identity).filter(pk__in=wanted).values_list("pk", "name")) if identity else {}
+    users = {}
+    for pk, keys in found.items():
+        shown = [key for key in keys if _deployment_of(key) in seen]
+        names = {key: seen[_deployment_of(key)] for key in shown}
+        users[pk] = Users(allocations=shown, others=len(keys) - len(shown), deployments=names)
+    return users
 
 
 def _deployment_of(allocation_id: str) -> str:

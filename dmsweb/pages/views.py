@@ -35,13 +35,14 @@ def overview(request: HttpRequest) -> HttpResponse:
     node = host_of(request)
     mine = visible_to(identity) if invocation.may(identity, LIST) else Deployment.objects.none()
     unfinished = list(light(mine.filter(status__in=states.UNFINISHED)).order_by("-created_at")[:SHOWN])
-    recent: list[object] = []
     if len(unfinished) < SHOWN:
         ended = light(mine.filter(status__in=states.TERMINAL)).order_by("-created_at")
         unfinished += list(ended[: SHOWN - len(unfinished)])
-    rows = deployment_rows(unfinished)
-    if invocation.may(identity, INFO):
-        recent += latest_events(identity, SHOWN)
+    lines = latest_events(identity, SHOWN) if invocation.may(identity, INFO) else []
+    # The same queries read the deployments of the table and those that only an event names.
+    others = {line.deployment for line in lines} - set(unfinished)
+    rows = deployment_rows([*unfinished, *others])
+    recent: list[object] = [*lines]
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
     recent.sort(key=lambda event: event.at, reverse=True)  # type: ignore[attr-defined]
@@ -52,7 +53,8 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node_state": node_state(node),
         "meters": meters,
         "totals": totals_of(mine.filter(status__in=states.UNFINISHED)),
-        "rows": rows,
+        "rows": rows[: len(unfinished)],
+        "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from datetime import datetime
 from functools import lru_cache
 from typing import Any
@@ -18,8 +18,10 @@ from django.utils.safestring import SafeString
 
 from capabilities.people.services import team_ids
 from deployments.models import Deployment
+from deployments.rules.reasons import NONE_SO_LARGE
 from deployments.selectors import lacks_on
 from dmsweb.pages.rules import left as bar_left
+from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
 from node.actors import invocation
 from node.capability.rules.money import Total, money_or_none
@@ -112,10 +114,37 @@ def action(name: str) -> SafeString:
     return format_html("{}{}", icon(ACTIONS[name].icon), ACTIONS[name].word)
 
 
+@register.simple_tag(takes_context=True)
+def hint(context: dict[str, Any], text: object) -> SafeString:
+    """Write a hint or a reason with the terms of the pages, and with links in place of commands."""
+    shown = context.get("it")
+
+    def reader_may(path: str, key: str) -> bool:
+        named = isinstance(shown, Deployment) and key and shown.pk.startswith(key)
+        return may(context, path, shown if named else None)
+
+    return with_links(str(text or ""), reader_may)
+
+
 @register.filter
-def hint(text: object) -> SafeString:
-    """Write a hint or a reason with the terms of the pages, and with a link in place of each command."""
-    return with_links(str(text or ""))
+@stringfilter
+def capital(text: str) -> str:
+    """Begin a sentence with a capital letter. Unlike `capfirst`, this leaves a name as it is."""
+    return with_capital(text)
+
+
+@register.filter
+@stringfilter
+def ungrouped(text: str, groups: Container[str]) -> str:
+    """Call the services in `groups` by their own names."""
+    return without_groups(text, groups)
+
+
+@register.filter
+@stringfilter
+def after(advice: str, reason: str) -> str:
+    """Leave out the beginning of a hint if the reason above it says the same."""
+    return advice.removeprefix(f"{NONE_SO_LARGE}: ") if NONE_SO_LARGE in reason else advice
 
 
 @register.filter

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from typing import Final
 
 from django.urls import reverse
@@ -10,12 +11,31 @@ from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString
 
 from capabilities.audit.selectors import names_of
+from deployments.consent.behaviors import CONSENT
+from deployments.pages.tabs.head import PATHS
+from deployments.views import NEW
+from dmsweb.pages.navigation import SECTIONS
 from dmsweb.pages.wording.rules.commands import Command, pieces
 from dmsweb.pages.wording.rules.terms import in_page_words
 from node.pages.rules.formats import short
 
 DID: Final = re.compile(r"\bdid:key:[1-9A-HJ-NP-Za-km-z]{20,}")
 LONG_ID: Final = re.compile(rf"\b[0-9a-f]{{64}}|{DID.pattern}|\b12D3Koo[1-9A-HJ-NP-Za-km-z]{{40,}}")
+# The capability that opens a page. Everybody may open the pages that are missing here.
+NEEDS: Final = {
+    **{page.route: page.needs for tops in SECTIONS.values() for top in tops for page in (top, *top.below)},
+    "deployment": PATHS["info"],
+    "deployment-settings": PATHS["info"],
+    "deployment-logs": PATHS["logs"],
+    "deployment-terminal": PATHS["exec"],
+    "deployment-versions": PATHS["history"],
+    "deployment-change": PATHS["change"],
+    "deployment-move": PATHS["move"],
+    "deployment-new": NEW,
+    "work-places": f"{CONSENT}/get",
+}
+# Says whether the reader has a capability, on the deployment whose id begins so, if one is given.
+May = Callable[[str, str], bool]
 
 
 def as_text(sentence: str) -> str:
@@ -23,10 +43,10 @@ def as_text(sentence: str) -> str:
     return "".join(_worded(one) if isinstance(one, str) else _named(one) for one in pieces(sentence))
 
 
-def with_links(sentence: str) -> SafeString:
-    """Return a sentence as a page says it, with a link in place of each command."""
+def with_links(sentence: str, may: May) -> SafeString:
+    """Return a sentence as a page says it, with a link in place of each command whose page the reader may open."""
     return format_html_join(
-        "", "{}", ((_worded(one) if isinstance(one, str) else _linked(one),) for one in pieces(sentence))
+        "", "{}", ((_worded(one) if isinstance(one, str) else _linked(one, may),) for one in pieces(sentence))
     )
 
 
@@ -42,16 +62,15 @@ def _named(command: Command) -> str:
     return f"the page {command.page.label}" if command.elsewhere else command.page.label
 
 
-def _linked(command: Command) -> str:
+def _linked(command: Command, may: May) -> str:
     page = command.page
     if page is None:
         return format_html("<code>{}</code>", command.text)
     if command.elsewhere:
         return _named(command)
-    if not page.of_deployment:
-        address = reverse(page.route)
-    else:
-        address = (
-            reverse(page.route, args=[command.deployment]) if command.deployment else reverse("deployments")
-        )
+    deployment = command.deployment if page.of_deployment else ""
+    route = "deployments" if page.of_deployment and not deployment else page.route
+    if (needs := NEEDS.get(route)) and not may(needs, deployment):
+        return f"{page.label} (not open to you)"
+    address = reverse(route, args=[deployment] if deployment else [])
     return format_html('<a href="{}">{}</a>', address, page.label)

@@ -6,11 +6,18 @@ import random
 import re
 
 import pytest
+from django.template import Context, Template
 from django.urls import reverse
 
+from dmsweb.accounts.roles import role_assign
 from dmsweb.pages.wording.rules.commands import PAGES, Command, pieces
+from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import as_text, with_links
 from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
+
+
+def anything(path: str, deployment: str) -> bool:
+    return True
 
 
 @pytest.mark.parametrize(
@@ -29,7 +36,7 @@ from tests.unit.dmsweb.test_hints import HOLE, ROOMS, fault, said
     ],
 )  # fmt: skip
 def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
-    assert with_links(hint) == shown
+    assert with_links(hint, anything) == shown
 
 
 @pytest.mark.parametrize(
@@ -87,6 +94,39 @@ def test_every_page_of_a_command_exists_and_so_does_the_command() -> None:
             assert reverse(page.route, args=["0123abcd"] if page.of_deployment else [])
 
 
+@pytest.mark.django_db
+def test_a_hint_links_only_to_pages_that_the_reader_may_open(people) -> None:
+    deployment = people.deploy(status="Running")
+    role_assign(people.bob, "viewer")
+    client, template = people.client("bob"), Template("{% load dms %}{% hint text %}")
+    closed = set()
+    for page, verb in {page: verb for verb, page in PAGES.items() if page}.items():
+        values = {"text": f"./dms {verb} {deployment.pk[:8]}", "identity": people.identity("bob")}
+        linked = "<a " in template.render(Context(values | {"it": deployment}))
+        address = reverse(page.route, args=[deployment.pk] if page.of_deployment else [])
+        assert not linked or client.get(address, follow=True).status_code != 403, verb
+        closed |= set() if linked else {page.label}
+    assert {"New deployment", "Terminal"} <= closed
+    assert not {"Overview", "Machines"} & closed
+
+
+@pytest.mark.parametrize(
+    "line", ["web started", "bob may not stop it", "start failed with exit code 1", "a-1 started", "dms up"]
+)
+def test_a_name_at_the_beginning_of_a_sentence_gets_no_capital(line: str) -> None:
+    assert with_capital(line) == line
+
+
+def test_an_ordinary_first_word_gets_a_capital() -> None:
+    for line in ("No machine fits: cpu", "Everything has started", "Ask its owner", "Waiting: 1 core"):
+        assert with_capital(line.lower()) == line
+
+
+def test_only_the_group_of_a_service_is_left_out() -> None:
+    line = "j.doe ran it in {}web: {}db. See node1.example.org and lab/node1.img"
+    assert without_groups(line.format("node1.", "node1."), {"node1"}) == line.format("", "")
+
+
 def test_no_hint_loses_text_or_gains_markup() -> None:
     words = [
         "./dms",
@@ -110,4 +150,4 @@ def test_no_hint_loses_text_or_gains_markup() -> None:
         hint = " ".join(chance.choices(words, k=chance.randrange(12)))
         joined = "".join(one if isinstance(one, str) else one.text for one in pieces(hint))
         assert joined.replace("`", "") == hint.replace("`", ""), seed
-        assert "<b>" not in with_links(hint), seed
+        assert "<b>" not in with_links(hint, anything), seed

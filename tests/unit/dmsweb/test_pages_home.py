@@ -7,7 +7,9 @@ import re
 import pytest
 from django.utils.html import strip_tags
 
+from deployments.models import DeploymentEvent
 from dmsweb.accounts.roles import role_assign
+from dmsweb.pages.views import SHOWN
 from tests.support.rows import instance_row
 
 LISTS = ["/", "/deployments/"]
@@ -66,3 +68,19 @@ def test_a_row_counts_its_services_only_while_some_do_not_run(people):
 def test_the_live_list_still_follows_the_node_after_a_change(people):
     part = people.client("alice").get("/deployments/", headers={"X-Live": "1"}).text
     assert f"node.{people.node.pk}" in part
+
+
+@pytest.mark.parametrize("path", LISTS)
+def test_a_reason_calls_a_service_by_its_own_name(people, path):
+    failed = people.deploy(status="Failed", reason="node1.web failed with exit code 3")
+    instance_row(failed, people.node, "node1.web", status="failed")
+    assert ">web failed with exit code 3<" in people.client("bob").get(path).text
+
+
+def test_an_event_calls_a_service_by_its_own_name_also_if_the_table_lacks_its_deployment(people):
+    oldest, *_ = [people.deploy(status="Running") for _ in range(SHOWN + 1)]
+    instance_row(oldest, people.node, "node1.web", status="running")
+    DeploymentEvent.objects.create(deployment=oldest, kind="allocation", text="node1.web started")
+    page = people.client("bob").get("/").text
+    assert "<p>web started</p>" in page
+    assert f"row-{oldest.pk}" not in page

@@ -136,6 +136,8 @@ def test_a_students_pages_speak_a_students_words(student: Client) -> None:
     assert not jargon, "\n".join(sorted(jargon))
     assert {path: sight.primary for path, sight in pages.items() if sight.primary > 1} == {}
     assert any("no machine is this large" in text.lower() for sight in pages.values() for text in sight.texts)
+    assert any("What to do: ask for " in "".join(sight.texts) for sight in pages.values())
+    assert "main of notebook" in "".join(pages["/volumes/"].texts)
 
 
 def test_the_chart_of_usage_has_text_and_is_never_empty(people: Any) -> None:

@@ -7,6 +7,7 @@ A page rewrites them when it shows them. Quoted text and the keys of a file stay
 from __future__ import annotations
 
 import re
+from collections.abc import Container
 from typing import Final
 
 from node.pages.rules.states import word_of
@@ -57,6 +58,27 @@ _RULES: Final = tuple(
     for pattern, words in (*_SENTENCES, *((_BEGIN + term + _END, words) for term, words in _TERMS))
 )
 _STATUS: Final = re.compile(r"\b(while|is|was) (Preparing|Committing|Provisioning|ShuttingDown|Completed)\b")
+# A sentence may begin with the name of a person, a service or a machine. So only these first words get a capital.
+_FIRST_WORDS: Final = re.compile(
+    "(?:a|an|the|this|that|these|it|its|they|their|there|you|your|no|not|none|nothing|nobody|all|both|each|every|"
+    "everything|everybody|anybody|somebody|something|another|only|too|with|without|if|when|to|at|in|on|for|of|"
+    "submitted|starting|stopping|running|waiting|looking|reserving|room is|version|volume|"
+    # A hint begins with a verb, and so may the name of a task.
+    "(?:add|ask|choose|delete|enter|give|leave|look|make|name|open|remove|say|set|start|stop|try|use|wait|write)"
+    "(?! (?:is|has|may|started|finished|failed|ended|stopped)))"
+    "(?=[ :]|$)"
+)
+_SERVICE_IN_GROUP: Final = re.compile(_BEGIN + r"([\w-]+)\.([\w-]+)(?![\w/=-]|\.\S)")
+
+
+def with_capital(text: str) -> str:
+    """Return a sentence with a capital letter, unless it may begin with a name."""
+    return text[:1].upper() + text[1:] if _FIRST_WORDS.match(text) else text
+
+
+def without_groups(text: str, groups: Container[str]) -> str:
+    """Return a sentence that calls the services in `groups` by their own names: `web` for `node1.web`."""
+    return _SERVICE_IN_GROUP.sub(lambda found: found[2] if found[1] in groups else found[0], text)
 
 
 def in_page_words(text: str) -> str:
