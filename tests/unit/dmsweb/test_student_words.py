@@ -17,6 +17,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation, UsageHour
 from deployments.rules.hours import hour_of
 from node.actors.invocation import invoke
+from node.models import Volume
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
 
@@ -137,7 +138,11 @@ def test_a_students_pages_speak_a_students_words(student: Client) -> None:
     assert {path: sight.primary for path, sight in pages.items() if sight.primary > 1} == {}
     assert any("no machine is this large" in text.lower() for sight in pages.values() for text in sight.texts)
     assert any("What to do: ask for " in "".join(sight.texts) for sight in pages.values())
-    assert "main of notebook" in "".join(pages["/volumes/"].texts)
+
+
+def test_the_list_of_volumes_names_the_deployment_that_mounts_one(student: Client, people: Any) -> None:
+    Volume.objects.create(node=people.node, owner=people.identity("bob"), name="notes")
+    assert "main of notebook" in "".join(FirstSight(student.get("/volumes/").content.decode()).texts)
 
 
 def test_the_chart_of_usage_has_text_and_is_never_empty(people: Any) -> None:

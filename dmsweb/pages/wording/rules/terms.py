@@ -62,7 +62,7 @@ _STATUS: Final = re.compile(r"\b(while|is|was) (Preparing|Committing|Provisionin
 _FIRST_WORDS: Final = re.compile(
     "(?:a|an|the|this|that|these|it|its|they|their|there|you|your|no|not|none|nothing|nobody|all|both|each|every|"
     "everything|everybody|anybody|somebody|something|another|only|too|with|without|if|when|to|at|in|on|for|of|"
-    "submitted|starting|stopping|running|waiting|looking|reserving|room is|version|volume|"
+    "submitted|starting|stopping|running|waiting|looking|reserving|room is|containers have|version|volume|"
     # A hint begins with a verb, and so may the name of a task.
     "(?:add|ask|choose|delete|enter|give|leave|look|make|name|open|remove|say|set|start|stop|try|use|wait|write)"
     "(?! (?:is|has|may|started|finished|failed|ended|stopped)))"
