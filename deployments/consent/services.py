@@ -8,7 +8,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import STAYS, Machines
 from deployments.consent.selectors import accepted_by
-from deployments.models import AcceptedSite, BidRequest, Deployment, OwnMachinesRule
+from deployments.models import AcceptedSite, Deployment, OwnMachinesRule
 from deployments.rules.events import EventKind
 from deployments.selectors import in_queue
 from deployments.services.stop import ADVANCE
@@ -34,11 +34,9 @@ def site_accept(person: Identity, key: str, *, accepted: bool) -> None:
 
 
 def _ask_again(person: Identity) -> None:
-    """Let the person's queued deployments ask for bids now. Their pause counts from their last round."""
+    """Let the person's queued deployments ask for bids now: accepting a site ends their pause."""
     queued = Deployment.objects.filter(in_queue(), owner=person, machines=Machines.ACCEPTED)
-    keys = list(queued.values_list("pk", flat=True))
-    BidRequest.objects.filter(deployment__in=keys, decided=True).delete()
-    for key in keys:
+    for key in queued.values_list("pk", flat=True):
         wake(ADVANCE, key, queue="orchestrator")
 
 

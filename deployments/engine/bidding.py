@@ -191,7 +191,7 @@ class Bidder:
             return self.unplaced(facts, ensemble, tuple(obstacles), lines, now)
         # It asks again after each pause, and once before it gives up.
         due = time_is_up(facts, now) or queue.ask_due(now, deployment.queued_at, facts.asked_at)
-        return None if self._has_room or due else Waiting()
+        return None if self._has_room or due or queue.pause_ended(deployment) else Waiting()
 
     def _open(
         self, facts: Facts, action: AskForBids, ensemble: Ensemble, ahead: Ahead, now: datetime

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
 
-from django.db.models import OuterRef, QuerySet, Subquery
+from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
 
 from capabilities.models import Identity
@@ -17,8 +17,9 @@ from capabilities.services import authorize
 from deployments.bids.rules.request import Requested
 from deployments.bids.services import bidding
 from deployments.bids.services.rounds import refused_lately, sites_to_ask
+from deployments.consent.rules import Machines
 from deployments.ensemble.model import Ensemble
-from deployments.models import BidRequest, Deployment
+from deployments.models import AcceptedSite, BidRequest, Deployment
 from deployments.queue.rules.fairness import ARRIVAL
 from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
@@ -127,10 +128,21 @@ def asks_others(deployment: Deployment, requested: Requested) -> bool:
     return Node.objects.count() > 1 or bool(sites_to_ask(requested)[0])
 
 
-def asked_at(deployment: Deployment) -> datetime | None:
-    """Return the time of the deployment's last bid request."""
-    rows = BidRequest.objects.filter(deployment=deployment).order_by("-created_at")
-    return rows.values_list("created_at", flat=True).first()
+def _pausing() -> QuerySet[BidRequest]:
+    """Return the bid requests that a pause follows, the newest first.
+
+    The pause ends when the owner accepts a site, because the bids of that site did not count in the round.
+    """
+    accepted = AcceptedSite.objects.filter(
+        identity=OuterRef("deployment__owner"), created_at__gt=OuterRef("created_at")
+    )
+    ended = Q(Exists(accepted), deployment__machines=Machines.ACCEPTED)
+    return BidRequest.objects.exclude(ended).order_by("-created_at")
+
+
+def pause_ended(deployment: Deployment) -> bool:
+    """Return whether the owner of a deployment has ended its pause by accepting a site."""
+    return deployment.machines == Machines.ACCEPTED and not _pausing().filter(deployment=deployment).exists()
 
 
 def ask_again_s(waited: timedelta) -> float:
@@ -149,9 +161,7 @@ def ask_again(now: datetime) -> list[str]:
 
 
 def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:
-    newest = (
-        BidRequest.objects.filter(deployment=OuterRef("pk")).order_by("-created_at").values("created_at")[:1]
-    )
+    newest = _pausing().filter(deployment=OuterRef("pk")).values("created_at")[:1]
     rows = Deployment.objects.filter(
         status=states.PREPARING, desired=states.Desired.RUN, queued_at__isnull=False
     )

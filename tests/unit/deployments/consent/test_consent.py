@@ -12,7 +12,8 @@ from deployments.bids.services import rounds
 from deployments.consent.rules import Machines
 from deployments.consent.selectors import awaited_by, offered_to, reach_for
 from deployments.engine.advance import deployment_advance
-from deployments.models import BidRequest, Deployment, OwnMachinesRule
+from deployments.models import Bid, BidRequest, Deployment, OwnMachinesRule
+from deployments.queue.services import queue
 from deployments.rules import states
 from node.actors.invocation import invoke
 from node.models import Peer
@@ -102,6 +103,22 @@ def test_queued_work_waits_until_its_person_accepts(here: House, there: Provider
     ask(here, "consent/accept", Site=there.other.did)
     assert placed(deployment.pk).status == states.RUNNING
     assert awaited_by(again(deployment)) == offered_to(here.root) == []
+
+
+def test_accepting_a_site_ends_the_pause_once_and_keeps_the_bids(here: House, there: Provider) -> None:
+    deployment = world.submit(here.node, here.root, tree(), queue=True, machines=Machines.ACCEPTED)
+    first = placed(deployment.pk).bid_requests.get()
+    bids = set(first.bids.all())
+    assert bids and queue.ask_again(first.created_at) == []
+    assert placed(deployment.pk).attempt == first.round
+    third = Peer.objects.create(did=world.make_owner().did, name="third", via="hello")
+    ask(here, "consent/accept", Site="third")
+    third.delete()
+    assert set(Bid.objects.all()) == bids
+    assert awaited_by(again(deployment)) == question(there)
+    # The sweep finds it, too, in case the call to the orchestrator is lost.
+    assert queue.ask_again(first.created_at) == [deployment.pk]
+    assert [placed(deployment.pk).attempt for _ in range(2)] == [first.round + 1] * 2
 
 
 def test_a_bid_is_not_committed_after_its_site_was_taken_back(here: House, there: Provider) -> None:
