@@ -16,7 +16,6 @@ CONSENT_NEEDED: Final = "consent_needed"
 OWN_ONLY: Final = "own_machines_only"
 # The check of a bid that does not count, because its site is not accepted.
 CONSENT: Final = "consent"
-# So begins the reason why no other site is asked.
 STAYS: Final = "it may use only the machines of this site"
 
 
@@ -34,7 +33,7 @@ class Machines(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class AllowedSites:
     """The other sites on which a person's work may be placed: all if `accepted` is None.
 
     `own_only` says why it may use none, whatever is accepted.
@@ -58,6 +57,11 @@ class Reach:
         hint = f"{self.person} can accept it: {DMS} accept-site {offer.site}"
         # A deployment in the queue keeps waiting, because the person may still accept.
         return complete(where | {"check": CONSENT, "message": text, "hint": hint, "passing": PASSING})
+
+
+def own_only_line(why: str) -> Line:
+    """Return the one reason that stands for all the sites that were not asked."""
+    return complete({"subject": "a bid", "check": OWN_ONLY, "message": why})
 
 
 class Offered(NamedTuple):

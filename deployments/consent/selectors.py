@@ -13,9 +13,9 @@ from deployments.consent.rules import (
     CONSENT,
     OWN_ONLY,
     STAYS,
+    AllowedSites,
     Machines,
     Offered,
-    Reach,
     Stranger,
     consent_refusal,
     stranger_of,
@@ -30,23 +30,23 @@ from node.peers.selectors.names import SiteNames
 OFFERS_READ = 200
 
 
-def reach_for(
+def allowed_sites_for(
     owner: Identity, machines: Machines, team_id: int | None = None, ensemble: Ensemble | None = None
-) -> Reach:
+) -> AllowedSites:
     """Return where a deployment of this owner may be placed. The strictest choice counts."""
     person = str(owner)
     if machines is Machines.OWN:
-        return Reach(person, f"{STAYS}, as was chosen for it")
+        return AllowedSites(person, f"{STAYS}, as was chosen for it")
     teams = [*team_ids(owner), *([team_id] if team_id else [])]
     rules = OwnMachinesRule.objects.filter(Q(identity=owner) | Q(team__in=teams))
     for rule in rules.select_related("team__organisation").order_by("pk"):
         if rule.team is None:
-            return Reach(person, f"{STAYS}, as {person} has chosen")
+            return AllowedSites(person, f"{STAYS}, as {person} has chosen")
         if rule.team_id == team_id:
-            return Reach(person, f"{STAYS}, as the team {rule.team} has chosen")
+            return AllowedSites(person, f"{STAYS}, as the team {rule.team} has chosen")
         if ensemble is not None and _uses_secrets(owner, ensemble, rule.team):
-            return Reach(person, f"{STAYS}, as the team {rule.team} has chosen, whose secret it uses")
-    return Reach(person, accepted=None if machines is Machines.ANY else frozenset(accepted_by(owner)))
+            return AllowedSites(person, f"{STAYS}, as the team {rule.team} has chosen, whose secret it uses")
+    return AllowedSites(person, accepted=None if machines is Machines.ANY else frozenset(accepted_by(owner)))
 
 
 def _uses_secrets(owner: Identity, ensemble: Ensemble, team: Team) -> bool:
@@ -57,10 +57,10 @@ def _uses_secrets(owner: Identity, ensemble: Ensemble, team: Team) -> bool:
     return any(names & {one.name, one.full_name} for one in shared)
 
 
-def reach_of(deployment: Deployment, ensemble: Ensemble | None = None) -> Reach:
+def allowed_sites_of(deployment: Deployment, ensemble: Ensemble | None = None) -> AllowedSites:
     """Return where a deployment may be placed now, with its wanted version or with this ensemble."""
     ensemble = ensemble or ensemble_in(deployment.version_id)
-    return reach_for(deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble)
+    return allowed_sites_for(deployment.owner, Machines(deployment.machines), deployment.team_id, ensemble)
 
 
 def accepted_by(person: Identity) -> list[str]:
@@ -68,21 +68,21 @@ def accepted_by(person: Identity) -> list[str]:
     return list(AcceptedSite.objects.filter(identity=person).order_by("pk").values_list("site", flat=True))
 
 
-def strangers_in(offers: Iterable[Offered], reach: Reach) -> list[Stranger]:
+def strangers_in(offers: Iterable[Offered], allowed: AllowedSites) -> list[Stranger]:
     """Return the sites of these offers that the person has yet to accept; none if accepting would not help."""
-    open_ = [] if reach.own_only else [one for one in offers if not reach.allows(one.site)]
+    open_ = [] if allowed.own_only else [one for one in offers if not allowed.allows(one.site)]
     names = SiteNames()
     return [stranger_of(site, names.name(site), open_) for site in dict.fromkeys(one.site for one in open_)]
 
 
-def demand_reach(reach: Reach, offers: Iterable[Offered], *, instead: str = "") -> None:
+def demand_allowed(allowed: AllowedSites, offers: Iterable[Offered], *, instead: str = "") -> None:
     """Raise Refusal unless the work may run on the sites of all these offers. `instead` says what else would work."""
     offers = list(offers)
-    if reach.own_only and (far := next((one for one in offers if one.site), None)):
-        text = f"it would run at {SiteNames().name(far.site)}, but {reach.own_only}"
+    if allowed.own_only and (far := next((one for one in offers if one.site), None)):
+        text = f"it would run at {SiteNames().name(far.site)}, but {allowed.own_only}"
         raise Refusal(OWN_ONLY, text, status=409, hint=instead)
-    if strangers := strangers_in(offers, reach):
-        raise consent_refusal(reach.person, strangers)
+    if strangers := strangers_in(offers, allowed):
+        raise consent_refusal(allowed.person, strangers)
 
 
 def demand_return(deployment: Deployment, rows: Iterable[Allocation]) -> None:
@@ -93,8 +93,10 @@ def demand_return(deployment: Deployment, rows: Iterable[Allocation]) -> None:
     prices = {(one.subject, one.machine): one.price for one in reversed(_offers(won))}
     places = ((row.ensemble_node, row.node) for row in far)
     offers = (Offered(name, node.site, node.name, prices.get((name, node.name))) for name, node in places)
-    demand_reach(
-        reach_of(deployment), offers, instead="deploy it again, so that it finds a machine of this site"
+    demand_allowed(
+        allowed_sites_of(deployment),
+        offers,
+        instead="deploy it again, so that it finds a machine of this site",
     )
 
 
@@ -103,14 +105,14 @@ def awaited_by(deployment: Deployment) -> list[Stranger]:
     if not any(reason.get("check") == CONSENT for reason in deployment.reasons):
         return []
     last = deployment.bid_requests.filter(decided=True).order_by("-pk").values_list("pk", flat=True).first()
-    return strangers_in(_withheld(Bid.objects.filter(request=last or 0)), reach_of(deployment))
+    return strangers_in(_withheld(Bid.objects.filter(request=last or 0)), allowed_sites_of(deployment))
 
 
 def offered_to(person: Identity) -> list[Stranger]:
     """Return the sites that have lately bid for a person's work in vain, each with the price of its last bid."""
     offers = _withheld(Bid.objects.filter(request__deployment__owner=person))
     last = {one.site: one for one in reversed(offers)}
-    return strangers_in(last.values(), Reach(accepted=frozenset(accepted_by(person))))
+    return strangers_in(last.values(), AllowedSites(accepted=frozenset(accepted_by(person))))
 
 
 def _withheld(bids: QuerySet[Bid]) -> list[Offered]:

@@ -13,7 +13,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
-from deployments.consent.selectors import demand_reach, reach_of
+from deployments.consent.selectors import allowed_sites_of, demand_allowed
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -136,7 +136,7 @@ class Bidder:
         try:
             with transaction.atomic():
                 if remote:  # its owner may have changed their mind since the bids came
-                    demand_reach(reach_of(deployment), map(offer_of, priced_of(remote.values())))
+                    demand_allowed(allowed_sites_of(deployment), map(offer_of, priced_of(remote.values())))
                 enforce(
                     deployment.owner,
                     demand_in(deployment),

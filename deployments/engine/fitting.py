@@ -11,7 +11,7 @@ from django.db import transaction
 
 from deployments.bids.services.predecessors import Change
 from deployments.consent.rules import Stranger
-from deployments.consent.selectors import reach_of
+from deployments.consent.selectors import allowed_sites_of
 from deployments.engine.bidding import change_in, pinned, request_in
 from deployments.engine.effects import after
 from deployments.engine.facts import Facts
@@ -79,16 +79,16 @@ def _tried(facts: Facts, deployment: Deployment, ensemble: Ensemble, usage: Mapp
     if not (names := [name for name in nodes if name not in staying]):
         return Fit(gaps=gaps)
     requested = request_in(facts, deployment, asked, names)
-    reach = reach_of(deployment, ensemble)
+    allowed = allowed_sites_of(deployment, ensemble)
     offered, lines = previews(
-        requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD, own_only=reach.own_only
+        requested, usage, owner=deployment.owner, ahead=NOBODY_AHEAD, own_only=allowed.own_only
     )
-    priced, barred = within(reach, offered)
+    priced, barred = within(allowed, offered)
     standing = deployment.allocations.filter(ensemble_node__in=ensemble.nodes.keys() - set(names))
     others = {row.ensemble_node: row.node for row in standing.select_related("node").defer("spec")}
     bids, against = winners_of(asked, names, priced, others)
     if against is not None:
-        consent = strangers_for(asked, names, offered, others, reach) if barred else ()
+        consent = strangers_for(asked, names, offered, others, allowed) if barred else ()
         return Fit(False, (*barred, *against, *lines), consent=tuple(consent))
     return Fit(bids=bids, gaps=dict(_gaps(facts, deployment, asked, bids)) | gaps)
 

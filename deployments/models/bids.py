@@ -42,6 +42,11 @@ class BidRequest(models.Model):
     unanswered = models.JSONField(
         default=dict, blank=True, help_text="DID of a site to why it has not answered."
     )
+    own_only = models.TextField(
+        blank=True,
+        default="",
+        help_text="Why it may use only this site's machines, so that no site was asked.",
+    )
     gossip = models.JSONField(
         default=dict,
         blank=True,

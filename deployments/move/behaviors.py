@@ -8,7 +8,7 @@ from pydantic import Field
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.consent.rules import Machines, Offered
-from deployments.consent.selectors import demand_reach, reach_for
+from deployments.consent.selectors import allowed_sites_for, demand_allowed
 from deployments.ensemble.document import ensemble_document
 from deployments.messages import AGREED_SAYS, DeploymentRequest
 from deployments.models import Deployment
@@ -112,15 +112,15 @@ def _demand_consent(call: Call, deployment: Deployment, route: Route) -> None:
     """Raise Refusal if a move would take a deployment to a site that it may not use, or about which a page asks."""
     chosen, target = Machines(deployment.machines), route.target
     machines = Machines.meant(None, call.source) if chosen is Machines.ANY else chosen
-    reach = reach_for(deployment.owner, machines, deployment.team_id, route.ensemble)
-    if reach.allows(target.site) if target else reach.accepted is None:
+    allowed = allowed_sites_for(deployment.owner, machines, deployment.team_id, route.ensemble)
+    if allowed.allows(target.site) if target else allowed.accepted is None:
         return
     left = () if target else (node.peer_id for node in route.origins.values())
     there = replace(route.ensemble, exclude_peers=(*route.ensemble.exclude_peers, *left))
-    offers = [] if reach.own_only else offers_for(deployment, there, list(route.origins), reach)
+    offers = [] if allowed.own_only else offers_for(deployment, there, list(route.origins), allowed)
     if target and not offers:
         offers = [Offered(name, target.site, target.name, None) for name in route.origins]
-    demand_reach(reach, offers, instead="choose a machine of this site")
+    demand_allowed(allowed, offers, instead="choose a machine of this site")
 
 
 def _nodes(route: Route) -> list[MovedNode]:

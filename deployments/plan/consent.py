@@ -7,7 +7,7 @@ from functools import partial
 
 from capabilities.models import Identity, Team
 from deployments.bids.rules.request import Requested
-from deployments.consent.rules import Machines, Offered, Reach, consent_refusal
+from deployments.consent.rules import AllowedSites, Machines, Offered, consent_refusal
 from deployments.consent.selectors import accepted_by
 from deployments.ensemble.model import Ensemble
 from deployments.messages import NewDeploymentRequest
@@ -21,11 +21,11 @@ from node.models import Node, Peer
 
 
 def offers_for(
-    deployment: Deployment, ensemble: Ensemble, names: Sequence[str], reach: Reach
+    deployment: Deployment, ensemble: Ensemble, names: Sequence[str], allowed: AllowedSites
 ) -> list[Offered]:
-    """Return the bids that these ensemble nodes would take if they moved; none if those within reach suffice."""
+    """Return the bids that these ensemble nodes would take if they moved; none if those of the allowed sites suffice."""
     priced, _ = previews(Requested.of(ensemble, names), None, owner=deployment.owner, ahead=NOBODY_AHEAD)
-    if winners_of(ensemble, names, within(reach, priced)[0], {})[1] is None:
+    if winners_of(ensemble, names, within(allowed, priced)[0], {})[1] is None:
         return []
     return [offer_of(one) for one in winners_of(ensemble, names, priced, {})[0].values()]
 

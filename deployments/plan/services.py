@@ -26,8 +26,8 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.predecessors import outdated_at, predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
-from deployments.consent.rules import Machines, Reach, Stranger
-from deployments.consent.selectors import reach_for, strangers_in
+from deployments.consent.rules import AllowedSites, Machines, Stranger, own_only_line
+from deployments.consent.selectors import allowed_sites_for, strangers_in
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
@@ -113,7 +113,7 @@ def previews(
         return priced, reasons
     listed, silent = sites_to_ask(requested)
     if own_only:
-        return priced, reasons + silent_lines(dict.fromkeys((*listed, *silent), own_only))
+        return priced, reasons + ([own_only_line(own_only)] if listed or silent else [])
     peers = list(Peer.objects.filter(did__in=listed))
     before = requested.claimant.predecessors.ids
     members = [predecessors_at(owner, before, peer) | outdated_at(requested.outdated, peer) for peer in peers]
@@ -161,12 +161,12 @@ def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line
     return reasons
 
 
-def within(reach: Reach, priced: Sequence[Priced]) -> tuple[list[Priced], list[Line]]:
+def within(allowed: AllowedSites, priced: Sequence[Priced]) -> tuple[list[Priced], list[Line]]:
     """Return the bids that count, and why each of the others does not."""
     names = SiteNames()
-    barred = [one for one in priced if not reach.allows(one.node.site)]
-    lines = [reach.against(offer_of(one), names.name(one.node.site)) for one in barred]
-    return [one for one in priced if reach.allows(one.node.site)], lines
+    barred = [one for one in priced if not allowed.allows(one.node.site)]
+    lines = [allowed.against(offer_of(one), names.name(one.node.site)) for one in barred]
+    return [one for one in priced if allowed.allows(one.node.site)], lines
 
 
 def strangers_for(
@@ -174,16 +174,16 @@ def strangers_for(
     names: Sequence[str],
     priced: Sequence[Priced],
     standing: Mapping[str, Node],
-    reach: Reach,
+    allowed: AllowedSites,
 ) -> list[Stranger]:
     """Return the sites that a person has to accept for these ensemble nodes to fit; none if that would not help."""
-    counted = {one.ensemble_node for one in priced if reach.allows(one.node.site)}
-    needed = [one for one in priced if reach.allows(one.node.site) or one.ensemble_node not in counted]
+    counted = {one.ensemble_node for one in priced if allowed.allows(one.node.site)}
+    needed = [one for one in priced if allowed.allows(one.node.site) or one.ensemble_node not in counted]
     # First try to leave on accepted machines what has a bid there.
     for bids in (needed, priced):
         won, against = winners_of(ensemble, names, bids, standing)
         if against is None:
-            return strangers_in(map(offer_of, won.values()), reach)
+            return strangers_in(map(offer_of, won.values()), allowed)
     return []
 
 
@@ -277,22 +277,24 @@ def plan(
     ahead = queue.ahead_of(node, demand, owner=owner, deployment=deployment)
     requested = request_of(deployment, config)
     alone = own_site or not Peer.objects.exists()
-    reach = Reach() if alone else reach_for(owner, machines, team.pk if team else None, config)
-    bids, lines = previews(
-        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=reach.own_only, send=send
+    allowed = (
+        AllowedSites() if alone else allowed_sites_for(owner, machines, team.pk if team else None, config)
     )
-    priced, barred = within(reach, bids)
+    bids, lines = previews(
+        requested, usage, owner=owner, ahead=ahead, own_site=alone, own_only=allowed.own_only, send=send
+    )
+    priced, barred = within(allowed, bids)
     problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
     placement = matched(problem)
     consent = (
-        strangers_for(config, list(config.nodes), bids, {}, reach)
+        strangers_for(config, list(config.nodes), bids, {}, allowed)
         if barred and not placement.complete
         else []
     )
     if consent and not (queue_wanted and queue.can_wait(deployment, config, placement.missing, lines)):
-        sites = frozenset(one["site"] for one in consent).union(reach.accepted or ())
-        today, reach = reach, replace(reach, accepted=sites)
-        priced, barred = within(reach, bids)
+        sites = frozenset(one["site"] for one in consent).union(allowed.accepted or ())
+        today, allowed = allowed, replace(allowed, accepted=sites)
+        priced, barred = within(allowed, bids)
         problem = problem_of(config, list(config.nodes), priced, _links(config, priced))
         placement = matched(problem)
         won = (one for one in priced if placement.providers.get(one.ensemble_node) == str(one.node.pk))
@@ -312,7 +314,7 @@ def plan(
     providers = {name: nodes[key] for name, key in placement.providers.items()}
     view = ledger(node, usage).view()
     standbys = _standbys(
-        config, providers if placement.complete else {}, usage, owner, reach, own_site=alone, send=send
+        config, providers if placement.complete else {}, usage, owner, allowed, own_site=alone, send=send
     )
     prices = [placed.price(name, key) for name, key in placement.providers.items()]
     prices += [price_offered(one) for listed in standbys.values() for one in listed]
@@ -370,7 +372,7 @@ def _standbys(
     providers: Mapping[str, Node],
     usage: Mapping[str, Any] | None,
     owner: Identity,
-    reach: Reach,
+    allowed: AllowedSites,
     *,
     own_site: bool,
     send: Send,
@@ -380,9 +382,9 @@ def _standbys(
     for name, primary in providers.items():
         if wanted := config.nodes[name].redundancy:
             requested = Requested.of(config, [name]).for_standby([primary.peer_id])
-            alone = own_site or bool(reach.own_only)
+            alone = own_site or bool(allowed.own_only)
             priced, _ = within(
-                reach,
+                allowed,
                 previews(requested, usage, owner=owner, ahead=NOBODY_AHEAD, own_site=alone, send=send)[0],
             )
             bids = {one.node.peer_id: one for one in priced}

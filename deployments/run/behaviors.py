@@ -8,7 +8,7 @@ from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import Machines
-from deployments.consent.selectors import reach_of
+from deployments.consent.selectors import allowed_sites_of
 from deployments.messages import MACHINES_SAYS
 from deployments.models import Deployment
 from deployments.price.services import demand_agreement
@@ -98,7 +98,7 @@ def _inherited(deployment: Deployment | None) -> Machines:
     """Return the choice of a deployment for a command with its secrets. The command does not belong to its team."""
     if deployment is None:
         return Machines.ANY
-    return Machines.OWN if reach_of(deployment).own_only else Machines(deployment.machines)
+    return Machines.OWN if allowed_sites_of(deployment).own_only else Machines(deployment.machines)
 
 
 def _own(call: Call, key: str) -> Deployment:

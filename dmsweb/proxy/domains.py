@@ -13,8 +13,8 @@ from django.db import DatabaseError, close_old_connections
 from capabilities.rules.numbers import NUMBERS
 from deployments.open.publishing import domains
 from dmsweb.request_threads import in_request_thread
-from node.site.rules import Reach
-from node.site.selectors import site_reach
+from node.site.rules import PublicNames
+from node.site.selectors import public_names
 
 logger = logging.getLogger(__name__)
 Known = TypeVar("Known")
@@ -53,4 +53,4 @@ class Remembered(Generic[Known]):
 # The names of web addresses by domain.
 DOMAINS: Remembered[dict[str, str]] = Remembered(domains, {}, NUMBERS.visit_recheck_s)
 # `dmsweb.site.front` renews this for each request that needs it.
-REACH = Remembered(site_reach, Reach(), NUMBERS.site_address_kept_s)
+PUBLIC_NAMES = Remembered(public_names, PublicNames(), NUMBERS.site_address_kept_s)

@@ -26,7 +26,7 @@ from deployments.open.services import CONNECTIONS
 from deployments.open.visits import visit_enter
 from deployments.outside import Unopened
 from dmsweb.api.limits import Application
-from dmsweb.proxy.domains import DOMAINS, REACH
+from dmsweb.proxy.domains import DOMAINS, PUBLIC_NAMES
 from dmsweb.proxy.gate import GATE, Key, NotEntered, cookie_name
 from dmsweb.proxy.http import Receive, Scope, Send, exchange, target_of
 from dmsweb.proxy.rules import calls
@@ -81,7 +81,7 @@ class Services:
 
 
 def _domain() -> str:
-    return str(settings.DMS_APPS_DOMAIN or REACH.last.domain)
+    return str(settings.DMS_APPS_DOMAIN or PUBLIC_NAMES.last.domain)
 
 
 async def _name_at(host: str) -> str | None:
@@ -236,7 +236,7 @@ class Request:
         name, port = split(self.host)
         if name.endswith(f".{LOCAL}"):
             return f"{self.scheme}://127.0.0.1{port}"
-        return settings.DMS_PUBLIC_URL or REACH.last.address or f"{self.scheme}://{_domain()}{port}"
+        return settings.DMS_PUBLIC_URL or PUBLIC_NAMES.last.address or f"{self.scheme}://{_domain()}{port}"
 
     def _path(self) -> str:
         return target_of(self.scope).decode("latin-1")

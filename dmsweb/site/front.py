@@ -15,7 +15,7 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
 from capabilities.rules.hosts import loopback
 from dmsweb.api.limits import Application, Receive, Scope, Send
-from dmsweb.proxy.domains import REACH
+from dmsweb.proxy.domains import PUBLIC_NAMES
 from dmsweb.proxy.rules.hosts import split
 
 HOST_ONLY = b"__Host-"
@@ -37,9 +37,9 @@ class StoredAddress:
         known = loopback(host.strip("[]")) or (host in settings.ALLOWED_HOSTS and host not in self._added)
         proxied = b"x-forwarded-proto" in headers and not settings.DMS_PUBLIC_URL
         if host and (proxied or not known):
-            reach = await REACH.fresh()
-            self._allow(reach.hosts)
-            if proxied and any(address.startswith("https://") for address in reach.addresses):
+            names = await PUBLIC_NAMES.fresh()
+            self._allow(names.hosts)
+            if proxied and any(address.startswith("https://") for address in names.addresses):
                 await self._proxied(scope, receive, send)
                 return
         await self._application(scope, receive, send)

@@ -16,7 +16,7 @@ from dmsweb.site.values import PURPOSE, SETTINGS, Value, Values, from_environmen
 from node.actors.registry import Call
 from node.capability.services import capability_set
 from node.models import Node, SiteSettings
-from node.site.rules import Reach, host_of
+from node.site.rules import PublicNames, host_of
 from node.site.selectors import stored_settings
 
 SECRET_MAX: Final = 2_000
@@ -104,7 +104,7 @@ def _faults(row: SiteSettings, wanted: Mapping[str, Value], through: str | None)
     if "login_issuer" in wanted and values.has("login_issuer") and not values.has("login_client_id"):
         hint = "give the one that the provider has registered for this site"
         found.append(Reason("value", "a provider needs a client id", "login_client_id", hint=hint))
-    own = [*settings.ALLOWED_HOSTS, *Reach(row.address, row.earlier_address).hosts]
+    own = [*settings.ALLOWED_HOSTS, *PublicNames(row.address, row.earlier_address).hosts]
     if "apps_domain" in wanted and through and service_named(through, row.apps_domain, own):
         said = f"{split(through)[0]}, where you reach the site, would become the name of a service"
         found.append(

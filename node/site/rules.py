@@ -12,7 +12,7 @@ from node.peers.rules.multiaddr import is_multiaddr
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class PublicNames:
     """The site's address, the `earlier` one that stays open, and the `domain` of its services. Each may be empty."""
 
     address: str = ""

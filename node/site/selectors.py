@@ -8,7 +8,7 @@ from __future__ import annotations
 from django.conf import settings
 
 from node.site.models import SiteSettings
-from node.site.rules import Reach
+from node.site.rules import PublicNames
 
 
 def stored_settings() -> SiteSettings:
@@ -16,13 +16,13 @@ def stored_settings() -> SiteSettings:
     return SiteSettings.objects.order_by("pk").first() or SiteSettings()
 
 
-def site_reach() -> Reach:
+def public_names() -> PublicNames:
     """Return the names under which the site and its services are reached."""
     row = stored_settings()
     domain = settings.DMS_APPS_DOMAIN or row.apps_domain
     if settings.DMS_PUBLIC_URL:
-        return Reach(settings.DMS_PUBLIC_URL, "", domain)
-    return Reach(row.address, row.earlier_address, domain)
+        return PublicNames(settings.DMS_PUBLIC_URL, "", domain)
+    return PublicNames(row.address, row.earlier_address, domain)
 
 
 def site_address() -> str:
@@ -40,4 +40,4 @@ def apps_domain() -> str:
 
 def own_hosts() -> list[str]:
     """Return the host names at which the site's own pages answer."""
-    return [*settings.ALLOWED_HOSTS, *site_reach().hosts]
+    return [*settings.ALLOWED_HOSTS, *public_names().hosts]

@@ -22,8 +22,8 @@ from deployments.bids.services.bid_terms import Bidder, hosts_of
 from deployments.bids.services.bidding import offers
 from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_named
-from deployments.consent.rules import CONSENT, OWN_ONLY, STAYS, Offered, Reach
-from deployments.consent.selectors import reach_of
+from deployments.consent.rules import CONSENT, AllowedSites, Offered, own_only_line
+from deployments.consent.selectors import allowed_sites_of
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rights.services import rights_on
 from deployments.rules import states
@@ -68,8 +68,9 @@ def round_open(
     if standby:
         silent = {did: why for did, why in silent.items() if why != EXCLUDED}  # it is there already
     others = asked or (silent and OUTSIDE.network is not None and host_up())
-    if (asked or silent) and (why := reach_of(deployment).own_only):
-        asked, silent, others = [], dict.fromkeys((*asked, *silent), why), False
+    own_only = allowed_sites_of(deployment).own_only if asked or silent else ""
+    if own_only:
+        asked, silent, others = [], dict.fromkeys((*asked, *silent), own_only), False
     others = others or _has_remote_edges(deployment)
     row = BidRequest.objects.create(
         deployment=deployment,
@@ -80,6 +81,7 @@ def round_open(
         outdated=dict(requested.outdated),
         asked=asked,
         unanswered=silent,
+        own_only=own_only,
         closed_at=None if others else now,
         decided=not others,
     )
@@ -246,7 +248,7 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
 
     The bid of a site that the deployment may not use is stored as a refusal, so no placement ever sees it.
     """
-    reach = reach_of(request.deployment) if request.deployment else Reach()
+    allowed = allowed_sites_of(request.deployment) if request.deployment else AllowedSites()
     faults: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
     keys = peer_keys(peer)
@@ -272,10 +274,10 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
         node = node_learn(peer, answer.peer, answer.handle, answer.location)
         told = answer.reasons or answer.terms.beside
         reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
-        barred = not (answer.reasons or reach.allows(peer.did))
+        barred = not (answer.reasons or allowed.allows(peer.did))
         if barred:
             offer = Offered(answer.ensemble_node, peer.did, str(node), money_or_none(answer.terms.price))
-            reasons = [reach.against(offer, site_name(peer.did))]
+            reasons = [allowed.against(offer, site_name(peer.did))]
         Bid.objects.get_or_create(
             request=request,
             node=node,
@@ -381,15 +383,13 @@ def reasons_of(request: BidRequest) -> list[Line]:
         for reason in reasons or []
     ]
     found.sort(key=lambda reason: (reason.get("check") == "peer", reason.get("check") != CONSENT))
-    silent = silent_lines(request.unanswered)
+    silent = [own_only_line(request.own_only)] if request.own_only else silent_lines(request.unanswered)
     first = [reason for reason in found if reason.get("check") != "peer"]
     return first + silent + found[len(first) :]
 
 
 def silent_lines(why: Mapping[str, str]) -> list[Line]:
     """Return why sites did not bid, by DID, as reasons."""
-    if stays := next((text for text in why.values() if text.startswith(STAYS)), ""):
-        return [complete({"subject": "a bid", "check": OWN_ONLY, "message": stays})]
     names = SiteNames()
     return [
         complete(

@@ -11,7 +11,7 @@ from capabilities.people.services import team_get
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services.bidding import demand_of
 from deployments.consent.rules import Machines
-from deployments.consent.selectors import reach_for
+from deployments.consent.selectors import allowed_sites_for
 from deployments.ensemble import Problem, parse
 from deployments.ensemble.secrets import names_in
 from deployments.pages.editor import converted, translated
@@ -103,7 +103,7 @@ class Planner:
     def __post_init__(self) -> None:
         with suppress(Refusal):  # "Deploy" says what is wrong with the team
             self._team = team_get(self.owner, self.options.team) if self.options.team else None
-        self.own_only = reach_for(
+        self.own_only = allowed_sites_for(
             self.owner, Machines.ACCEPTED, self._team.pk if self._team else None
         ).own_only
 

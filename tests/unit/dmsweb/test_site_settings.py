@@ -27,7 +27,7 @@ from node.models import Onboarding, SiteSettings
 from node.peers.services.peers import told_addresses
 from node.selectors import own_site_name
 from node.site.rules import only_here
-from node.site.selectors import apps_domain, site_reach
+from node.site.selectors import apps_domain, public_names
 from tests.support.services import free_port
 from tests.unit.dmsweb.test_oidc_login import identity_provider, log_in
 
@@ -130,7 +130,7 @@ def test_the_environment_wins_and_is_read_only(people, settings, monkeypatch):
     ):
         monkeypatch.setenv(variable, value)
         setattr(settings, name, value)
-    assert site_reach().hosts == ["given.example.org"]
+    assert public_names().hosts == ["given.example.org"]
     assert (Values()["mail_host"], Values()["mail_password"]) == ("given.example.org", "")
     with pytest.raises(Refusal, match="the environment decides") as refused:
         ask(people, mail_port=25)
@@ -145,9 +145,9 @@ def test_the_address_from_which_a_change_comes_stays_open(people):
     ask(people, address="https://right.example.org")
     for wrong in ("one", "two"):
         ask(people, address=f"https://{wrong}.example.org", through="right.example.org:443")
-        assert site_reach().hosts == [f"{wrong}.example.org", "right.example.org"]
+        assert public_names().hosts == [f"{wrong}.example.org", "right.example.org"]
     ask(people, address="https://two.example.org", through="two.example.org")
-    assert site_reach().hosts == ["two.example.org"]
+    assert public_names().hosts == ["two.example.org"]
 
 
 def test_a_domain_cannot_make_a_service_of_the_dashboard(people):

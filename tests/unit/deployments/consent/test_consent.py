@@ -9,8 +9,8 @@ import pytest
 from capabilities.models import Organisation, Role, Team, TeamMembership
 from capabilities.rules.refusal import Refusal
 from deployments.bids.services import rounds
-from deployments.consent.rules import Machines
-from deployments.consent.selectors import awaited_by, offered_to, reach_for
+from deployments.consent.rules import STAYS, Machines
+from deployments.consent.selectors import allowed_sites_for, awaited_by, offered_to
 from deployments.engine.advance import deployment_advance
 from deployments.models import Bid, BidRequest, Deployment, OwnMachinesRule
 from deployments.queue.services import queue
@@ -151,6 +151,13 @@ def test_own_machines_only_asks_no_other_site(here: House, there: Provider, whos
     assert there.told == []
 
 
+def test_the_words_of_a_silent_site_do_not_pass_for_own_machines_only(here: House, there: Provider) -> None:
+    deployment_advance(ask(here, "new", "rest", Ensemble=tree())["EnsembleID"])
+    rounds.round_silent(BidRequest.objects.get(), there.other.did, STAYS)
+    checks = {one["check"] for one in rounds.reasons_of(BidRequest.objects.get())}
+    assert checks & {"answer", "own_machines_only"} == {"answer"}
+
+
 def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
     team = Team.objects.create(organisation=Organisation.objects.create(name="lab"), name="x")
     TeamMembership.objects.create(
@@ -161,8 +168,8 @@ def test_the_secret_of_a_team_keeps_work_on_own_machines(here: House) -> None:
     execution = {"type": "docker", "image": "x:1", "environment": ["KEY=${secret:key}"]}
     secret = world.ensemble({"one": world.allocation(executor="docker", execution=execution)})
     using, plain = (world.parse_or_refuse(one)[0] for one in (secret, tree()))
-    assert "lab/x" in reach_for(here.root, Machines.ANY, None, using).own_only
-    assert not reach_for(here.root, Machines.ANY, None, plain).own_only
+    assert "lab/x" in allowed_sites_for(here.root, Machines.ANY, None, using).own_only
+    assert not allowed_sites_for(here.root, Machines.ANY, None, plain).own_only
 
 
 def test_an_update_that_fits_only_elsewhere_asks_and_does_not_slip(here: House, there: Provider) -> None:
