@@ -7,11 +7,11 @@ from typing import Any, ClassVar
 from django import forms
 from django.http import QueryDict
 
-from capabilities.rules.refusal import Refusal
 from dmsweb.site import trials
 from dmsweb.site.behaviors import SiteSettingsResponse
 from dmsweb.site.trials import Finding
 from dmsweb.site.values import SETTINGS, Value, Values
+from node.pages.forms import BehaviorForm
 
 
 def _text(label: str, hint: str = "", example: str = "") -> forms.CharField:
@@ -24,7 +24,7 @@ def _secret(label: str, hint: str) -> forms.CharField:
     return forms.CharField(label=label, help_text=hint, required=False, strip=False, widget=widget)
 
 
-class Section(forms.Form):
+class Section(BehaviorForm):
     """Settings that are saved and tested together. `folded` names the fields that few sites need."""
 
     key: ClassVar[str]
@@ -70,15 +70,6 @@ class Section(forms.Form):
             for name, value in given.items()
             if value or name == "name" or not SETTINGS[name].secret
         }
-
-    def refuse(self, refusal: Refusal) -> None:
-        """Put each reason of a refusal at its field, and the others on top of the form."""
-        for reason in refusal.reasons:
-            self.add_error(
-                reason.path if reason.path in self.fields else None, f"{reason.message}: {reason.hint}"
-            )
-        if not refusal.reasons:
-            self.add_error(None, refusal.told)
 
     def test(self) -> Finding:
         """Try the settings that count now."""

@@ -6,14 +6,15 @@ from typing import Any
 
 from django import forms
 
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Reason
 from node.allowance.rules import ALLOWANCES
+from node.pages.forms import BehaviorForm
 
 # The form's field for each member of the request that a refusal names.
 _FIELDS = {"Allowance": "allowance", "Path": "path", "For": "whom"}
 
 
-class AllowanceForm(forms.Form):
+class AllowanceForm(BehaviorForm):
     """An allowance and whom it is for."""
 
     allowance = forms.CharField(required=False, max_length=40, label="Allow workloads to")
@@ -38,10 +39,6 @@ class AllowanceForm(forms.Form):
         whom = [name.strip() for name in data["whom"].split(",") if name.strip()]
         return {"Allowance": data["allowance"], "Path": data["path"], "For": whom}
 
-    def refuse(self, refusal: Refusal) -> None:
-        """Add every reason of a refusal as an error of its field."""
-        for reason in refusal.reasons:
-            hint = f": {reason.hint}" if reason.hint else ""
-            self.add_error(_FIELDS.get(reason.path), f"{reason.message}{hint}")
-        if not refusal.reasons:
-            self.add_error(None, refusal.detail)
+    def field_for(self, reason: Reason) -> str | None:
+        """Return the field of the member that a reason names."""
+        return _FIELDS.get(reason.path)

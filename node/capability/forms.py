@@ -8,13 +8,14 @@ from typing import Any
 
 from django import forms
 
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Reason
 from capabilities.rules.times import seconds
 from node.capability.rules.location import CONTINENTS
 from node.capability.rules.money import Rates, Unclear
 from node.capability.rules.preferences import DAYS, TIGHT
 from node.capability.services import PLACE, rates_of
 from node.models import Node
+from node.pages.forms import BehaviorForm
 
 _SPAN = re.compile(r"([a-z, -]+?)\s+([0-9:]{4,5})\s*-\s*([0-9:]{4,5})")
 # The field of the form for each path in the reasons of a refusal.
@@ -37,7 +38,7 @@ _FIELDS = {
 }
 
 
-class CapabilityForm(forms.Form):
+class CapabilityForm(BehaviorForm):
     """The name, price, location and preferences that the owner sets for a node."""
 
     name = forms.CharField(
@@ -214,13 +215,9 @@ class CapabilityForm(forms.Form):
             },
         }
 
-    def refuse(self, refusal: Refusal) -> None:
-        """Put every reason of a refusal at the field it is about."""
-        for reason in refusal.reasons:
-            field = next((field for path, field in _FIELDS.items() if reason.path.startswith(path)), None)
-            self.add_error(field, f"{reason.message}{f': {reason.hint}' if reason.hint else ''}")
-        if not refusal.reasons:
-            self.add_error(None, refusal.detail)
+    def field_for(self, reason: Reason) -> str | None:
+        """Return the field of the member with which the path of a reason begins."""
+        return next((field for path, field in _FIELDS.items() if reason.path.startswith(path)), None)
 
     def rows(self) -> Iterable[dict[str, Any]]:
         """Return the fields as the template draws them."""

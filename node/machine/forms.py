@@ -10,11 +10,12 @@ from django import forms
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Reason
 from node.machine.rules.gpus import Gpu
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.rules.quantities import GIB, show_bytes
 from node.models import Node
+from node.pages.forms import BehaviorForm
 from node.pages.rules.formats import cores, gib
 from node.selectors import node_option
 
@@ -29,7 +30,7 @@ _FIELDS = (
 )
 
 
-class OnboardForm(forms.Form):
+class OnboardForm(BehaviorForm):
     """The resources of the machine that deployments may use."""
 
     cpu = forms.DecimalField(label="CPU", min_value=Decimal("0.01"), decimal_places=2, max_digits=8)
@@ -90,20 +91,10 @@ class OnboardForm(forms.Form):
             f"--disk {values['disk']}GiB {tail}"
         )
 
-    def refuse(self, refusal: Refusal) -> None:
-        """Put every reason of a refusal at the field it is about; the rest on top of the form."""
-        for reason in refusal.reasons:
-            where = f"{reason.path} {reason.check}".lower()
-            field = next((name for word, name in _FIELDS if word in where), None)
-            numbers = (
-                f" ({reason.needed} wanted, {reason.available} possible)"
-                if reason.needed and reason.available and reason.needed not in reason.message
-                else ""
-            )
-            hint = f": {reason.hint}" if reason.hint else ""
-            self.add_error(field, f"{reason.message}{numbers}{hint}")
-        if not refusal.reasons:
-            self.add_error(None, f"{refusal.detail}{f': {refusal.hint}' if refusal.hint else ''}")
+    def field_for(self, reason: Reason) -> str | None:
+        """Return the field of the resource that the path or the check of a reason names."""
+        where = f"{reason.path} {reason.check}".lower()
+        return next((name for word, name in _FIELDS if word in where), None)
 
     def rows(self) -> Iterable[dict[str, Any]]:
         """Return the amounts as the template draws them."""
