@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from datetime import date
+
 from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
@@ -14,6 +17,8 @@ from deployments.lending import rules
 from deployments.lending.behaviors import PAUSE, STATUS
 from deployments.lending.messages import LentMachine
 from deployments.lending.selectors import core_hours_given, lending_of
+from deployments.usage import charts
+from deployments.usage.rules import in_unit
 from node.pages.requests import demand, invoke, refusals_told
 from node.selectors import host_node
 
@@ -32,19 +37,17 @@ def lending(request: HttpRequest) -> HttpResponse:
         return redirect("lending")
     now = lending_of(identity_of(request))
     by_day, by_site = core_hours_given(timezone.now(), DAYS)
-    top = rules.ceiling(max(by_day.values()))
     context = {
         "now": now,
         "host": host_node(),
         "machines": [(one, _portions(one)) for one in now.machines],
         "prices": sorted({one.price for one in now.machines}),
         "days": DAYS,
-        "given": rules.hours(sum(by_day.values())),
+        "given": in_unit(sum(by_day.values())),
         "given_to": [
-            (name, rules.hours(by_site[name])) for name in sorted(by_site, key=lambda one: -by_site[one])
+            (name, in_unit(by_site[name])) for name in sorted(by_site, key=lambda one: -by_site[one])
         ],
-        "bars": rules.bars(by_day, top),
-        "axis": [rules.hours(value) for value in (top, top / 2, 0)],
+        "chart": _chart(by_day) if by_site else None,
     }
     return render(request, "deployments/lending.html", context)
 
@@ -57,6 +60,12 @@ def _act(request: HttpRequest) -> None:
         invoke(request, PAUSE, {"Pause": wish == "1"})
         if wish != "1":  # the page itself says that lending is paused
             messages.success(request, "Your machines take work from other sites again.")
+
+
+def _chart(by_day: Mapping[date, float]) -> charts.Course:
+    labels = [charts.day_label(day) for day in by_day]
+    series = [("other sites", list(by_day.values()))]
+    return charts.columns(charts.RESOURCES["cores"], series, labels, each="day")
 
 
 def _portions(machine: LentMachine) -> list[rules.Portion]:

@@ -1,11 +1,11 @@
-"""The charts of the page of usage, as sizes and text. The page draws them without a script."""
+"""The charts of usage and of lending, as sizes and text. The pages draw them without a script."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, tzinfo
+from datetime import date, datetime, tzinfo
 from typing import Final
 
 from deployments.usage.rules import Amounts, Line, Period, in_unit, shown, unit_of
@@ -98,14 +98,26 @@ def course(
     lines: Sequence[Line], resource: Resource, period: Period, steps: Sequence[datetime], zone: tzinfo
 ) -> Course:
     """Return how much of a resource was reserved in each of the `steps`, and by whom."""
-    name = resource.reserved
+    local = [step.astimezone(zone) for step in steps]
+    labels = [f"{step:%H:%M}" if period is Period.DAY else day_label(step) for step in local]
     series = _series(_ranked(lines, resource), resource, steps)
+    return columns(resource, series, labels, each="hour" if period is Period.DAY else "day")
+
+
+def day_label(day: date) -> str:
+    """Return the mark of a day on the axis."""
+    return f"{day.day} {day:%b}"
+
+
+def columns(
+    resource: Resource, series: Sequence[tuple[str, Sequence[float]]], labels: Sequence[str], *, each: str
+) -> Course:
+    """Return a column for each label. A series is a name with a value for each label; one value must be above 0."""
+    name = resource.reserved
     sums = [sum(column) for column in zip(*(values for _, values in series), strict=True)]
     unit, factor = unit_of(name, max(sums))
     top = _round_up(max(sums) * factor) / factor
-    local = [step.astimezone(zone) for step in steps]
-    labels = [f"{step:%H:%M}" if period is Period.DAY else f"{step.day} {step:%b}" for step in local]
-    slot = 100 / len(steps)
+    slot = 100 / len(labels)
     blocks = []
     for index, label in enumerate(labels):
         y = 100.0
@@ -116,8 +128,8 @@ def course(
                 place = ((index + 0.15) * slot, y, 0.7 * slot, height)
                 x, at, width, high = (round(value, 2) for value in place)
                 blocks.append(Block(x, at, width, high, colour, text))
-    each, peak = "hour" if period is Period.DAY else "day", sums.index(max(sums))
-    every = math.ceil(len(steps) / LABELS_SHOWN)
+    peak = sums.index(max(sums))
+    every = math.ceil(len(labels) / LABELS_SHOWN)
     return Course(
         title=f"{unit[0].upper()}{unit[1:]}s reserved each {each}",
         summary=f"{shown(name, sum(sums), now=False)} in all. The busiest {each} was {labels[peak]}, "
@@ -125,7 +137,7 @@ def course(
         blocks=blocks,
         legend=[(who, shown(name, sum(values), now=False)) for who, values in series],
         amounts=[(100 - part, in_unit(top * factor * part / 100)) for part in (0, 50, 100)],
-        times=[(round((index + 0.5) * slot, 2), labels[index]) for index in range(len(steps))[::-every]],
+        times=[(round((index + 0.5) * slot, 2), labels[index]) for index in range(len(labels))[::-every]],
     )
 
 

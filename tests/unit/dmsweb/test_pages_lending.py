@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
+from django.utils import timezone
 
 from capabilities.models import Identity
 from deployments.engine.advance import deployment_advance
-from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule
+from deployments.models import AcceptedSite, Deployment, LendingPause, OwnMachinesRule, UsageHour
 from node.actors.invocation import invoke
 from node.models import Peer
 from node.outside import OUTSIDE
@@ -35,6 +38,20 @@ def test_lending_shows_the_work_of_other_sites_against_the_offer(people, guest):
     assert "0.5 of 2 lent · 0.5 yours" in page
     assert "of-bob" not in page
     assert people.client("bob").get("/lending/").status_code == 403
+
+
+def test_lending_draws_a_column_for_each_day_with_work(people, guest):
+    for ago, hours in ((2, 3), (9, 1.5)):
+        UsageHour.objects.create(
+            hour=timezone.now() - timedelta(days=ago),
+            deployment_key=str(ago),
+            node=people.node,
+            owner=guest.site,
+            cpu_held_ms=hours * 3_600_000,
+        )
+    page = people.client("alice").get("/lending/")
+    assert [(one.y, one.height) for one in page.context["chart"].blocks][:2] == [(50, 50), (0, 100)]
+    assert "other sites: 3 core-hours</title>" in page.text
 
 
 def test_the_owner_pauses_stops_and_resumes(people, guest):

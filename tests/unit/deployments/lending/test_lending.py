@@ -10,7 +10,6 @@ import pytest
 from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.engine.advance import deployment_advance
-from deployments.lending import rules
 from deployments.lending.selectors import core_hours_given
 from deployments.lending.services import lending_pause
 from deployments.models import Bid, UsageHour
@@ -81,8 +80,3 @@ def test_only_the_hours_of_other_sites_count_as_given(guest: Orchestrator) -> No
     by_day, by_site = core_hours_given(now, 3)
     assert by_day == {date(2026, 3, 8): 2, date(2026, 3, 9): 0, date(2026, 3, 10): 2}
     assert by_site == {"orchestrator": 4}
-    assert [(bar.height, bar.label) for bar in rules.bars(by_day, rules.ceiling(3))] == [
-        (50, ""),
-        (0, ""),
-        (50, "Today"),
-    ]
