@@ -15,6 +15,7 @@ from django.views.decorators.http import require_POST
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import CONSENT_NEEDED, Machines
+from deployments.consent.selectors import allowed_sites_for
 from deployments.consent.views import accept_posted
 from deployments.ensemble import Parsed, Problem, parse
 from deployments.ensemble.secrets import names_in
@@ -116,14 +117,22 @@ def _begin(request: HttpRequest) -> HttpResponse:
     if again := query.get("again"):
         identity = identity_of(request)
         # A job of another site is only a part of an ensemble, so it cannot be deployed again.
-        rows = visible_to(identity).filter(site="").only("version", "name", "owner", "status", "desired")
+        rows = (
+            visible_to(identity)
+            .filter(site="")
+            .only("version", "name", "owner", "status", "desired", "machines", "team")
+        )
         row = get_object_or_404(rows, pk=again)
         runs = row.owner_id == identity.pk and row.status in states.UNFINISHED and not row.stopping
         fields = in_fields(row.source)
         draft = (
             fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
         )
-        return _shown(request, draft, Options(name=row.name if runs else "", replace=runs))
+        # The copy belongs to no team, so it needs the choice itself to stay on this site.
+        stays = bool(allowed_sites_for(row.owner, Machines(row.machines), row.team_id).own_only)
+        return _shown(
+            request, draft, Options(name=row.name if runs else "", replace=runs, own_machines=stays)
+        )
     if example := next((one for one in examples() if one.name == query.get("example")), None):
         return _shown(request, replace(draft, text=example.source))
     return _edited(request, draft, TEXT) if query.get("mode") == TEXT else _shown(request, draft)

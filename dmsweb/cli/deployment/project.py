@@ -6,6 +6,7 @@ import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -22,10 +23,38 @@ if TYPE_CHECKING:
 # The files that compose takes without -f, in this folder or the nearest one above.
 NAMES = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 DOTENV = ".env"
+PROJECT = "compose project"  # its key in the `meta` of click
 ID_LENGTH = 64
 _ID = re.compile(r"[0-9a-f]{8,64}")
 
 deployment_argument = click.argument("deployment", default="", shell_complete=deployment_names)
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """The options that stand between `compose` and its verb."""
+
+    files: tuple[str, ...] = ()
+    name: str = ""
+    profiles: tuple[str, ...] = ()
+    env_files: tuple[str, ...] = ()
+
+    def called(self, session: Session) -> str:
+        """Return the name of the project's deployment."""
+        if self.name:
+            return self.name
+        from dmsweb.cli.deployment.source import Source, outline_here  # it loads the parser
+
+        found = outline_here(session, Source(self.files, self.profiles, self.env_files))
+        if found is None:
+            raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
+        return found.name
+
+
+def typed_project() -> Project:
+    """Return the options of the `compose` that runs this verb; empty ones without it."""
+    found: Project = click.get_current_context().meta.get(PROJECT, Project())
+    return found
 
 
 def meant(session: Session, deployment: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
@@ -16,32 +15,11 @@ from dmsweb.cli.common.session import Session, Verbs, apply, common_options, ver
 from dmsweb.cli.deployment.control import restart, start, stop
 from dmsweb.cli.deployment.execute import execute
 from dmsweb.cli.deployment.overview import ls
-from dmsweb.cli.deployment.project import meant
+from dmsweb.cli.deployment.project import PROJECT, Project, meant, typed_project
 from dmsweb.cli.deployment.services import ps
 from dmsweb.cli.familiar.verbs import version
 from dmsweb.cli.log.logs import logs
 from dmsweb.cli.run.docker_ways import RunCommand
-
-
-@dataclass(frozen=True, slots=True)
-class Project:
-    """The options that stand between `compose` and its verb."""
-
-    files: tuple[str, ...]
-    name: str
-    profiles: tuple[str, ...]
-    env_files: tuple[str, ...]
-
-    def called(self, session: Session) -> str:
-        """Return the name of the project's deployment."""
-        if self.name:
-            return self.name
-        from dmsweb.cli.deployment.source import Source, outline_here  # it loads the parser
-
-        found = outline_here(session, Source(self.files, self.profiles, self.env_files))
-        if found is None:
-            raise click.UsageError(f"this folder has no compose file; name one: {DMS} compose -f FILE")
-        return found.name
 
 
 @click.group("compose", cls=Verbs, help="Run the compose project of this folder with the verbs of Compose.")
@@ -63,17 +41,12 @@ def compose(
     """Make the project the deployment of the verb that follows."""
     session = ctx.ensure_object(Session)
     apply(session, options)
-    ctx.meta[__name__] = project = Project(files, name, profiles, env_files)
+    ctx.meta[PROJECT] = project = Project(files, name, profiles, env_files)
     session.project = cache(lambda: project.called(session))
 
 
 for _same in (ps, ls, logs, execute, stop, start, restart, scale, version):
     compose.add_command(_same)
-
-
-def _project() -> Project:
-    found: Project = click.get_current_context().meta[__name__]
-    return found
 
 
 def _each(option: str, values: tuple[str, ...]) -> list[str]:
@@ -102,7 +75,7 @@ def up(session: Session, services: tuple[str, ...], detach: bool, yes: bool) -> 
         raise click.UsageError(
             f"up takes the whole project; {DMS} compose start {services[0]} starts one service of it again"
         )
-    project, name = _project(), meant(session, "")
+    project, name = typed_project(), meant(session, "")
     source = _each("--file", project.files) + _each("--profile", project.profiles)
     source += _each("--env-file", project.env_files)
     invoke("apply", [*source, f"--name={name}", "--wait", *(["--yes"] if yes else [])])
@@ -146,6 +119,6 @@ class ServiceCommand(RunCommand):
 @click.argument("service")
 def run(service: str) -> None:
     """Run `run --service`."""
-    project, found = _project(), split_of(click.get_current_context())
+    project, found = typed_project(), split_of(click.get_current_context())
     named = _each("--file", project.files) + ([f"--deployment={project.name}"] if project.name else [])
     invoke("run", [f"--service={service}", *named, *found.options, MARK, *found.command])

@@ -10,7 +10,7 @@ from deployments.ensemble.parse import parse
 from deployments.rules.names import name_of
 from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.deployment.project import meant
+from dmsweb.cli.deployment.project import meant, typed_project
 from dmsweb.cli.deployment.source import Source, text_of
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.luggage import Luggage
@@ -26,11 +26,12 @@ def submit_one_off(
 
     The service comes from `files` or the compose file of this folder. With only `deployment`, it is the deployed one.
     """
-    if files or not deployment:
+    project = typed_project()
+    if files or project.env_files or not deployment:
         if not files:
             meant(session, "")  # says what to do in a folder without a compose file
         luggage = Luggage(site=session)
-        source = Source(tuple(files), service=payload["Service"])
+        source = Source(tuple(files), project.profiles, project.env_files, service=payload["Service"])
         text, _ = text_of(session, source, luggage, strict=False)
         luggage.upload(session)
         payload = payload | {"Ensemble": text}

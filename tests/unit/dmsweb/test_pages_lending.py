@@ -104,3 +104,10 @@ def test_the_rest_resource_takes_and_shows_the_choice(people):
     assert (
         browser.get(f"/api/v1/deployments/{Deployment.objects.get().pk}/").json()["machines_allowed"] == "own"
     )
+
+
+@pytest.mark.parametrize("machines", ["own", "accepted"])
+def test_deploying_again_keeps_own_machines_only(people, machines):
+    Peer.objects.create(did=world.make_owner().did, name="physics-lab", via="hello")
+    page = people.client("bob").get(f"/deployments/new/?again={people.deploy(machines=machines).pk}")
+    assert ('name="machines" value="own" checked' in page.text) is (machines == "own")
