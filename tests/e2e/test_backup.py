@@ -6,6 +6,7 @@ import json
 import os
 import shutil
 import subprocess
+import sys
 import tarfile
 import threading
 from fnmatch import fnmatchcase
@@ -18,6 +19,7 @@ from capabilities.rules.version import version
 from dmsweb.backup import archive
 from dmsweb.home import Home
 from dmsweb.setup.certificate import certificate_ensure
+from dmsweb.site.behaviors import SET
 from tests.e2e.working import (
     IMAGE,
     containers,
@@ -84,6 +86,36 @@ def test_saved_while_it_runs_and_restored_onto_an_empty_home(tmp_path: Path) -> 
             assert said in {"message_replayed", "message_before_restore"}
         shut_down(site, kept)
         assert containers(kept) == []
+
+
+def test_a_restored_site_opens_the_secrets_of_its_stored_settings(tmp_path: Path) -> None:
+    file = tmp_path / "site.dmsbackup"
+    stored = {
+        "address": "https://dms.example.org",
+        "mail_host": "127.0.0.1",
+        "mail_password": "a password for the mail",
+        "login_issuer": "https://127.0.0.1:9",
+        "login_client_id": "dms",
+        "login_client_secret": "a secret of the provider",
+    }
+    with running_site() as site:
+        site.ask(SET, **stored)
+        site.cli("backup", str(file))
+        lose(site)
+        site.cli("restore", str(file))
+        # No behavior returns a secret, so a process of the restored home opens them.
+        script = (
+            "import json; from dmsweb.site.values import Values; "
+            f"print(json.dumps({{name: Values()[name] for name in {list(stored)}}}))"
+        )
+        command = [sys.executable, str(ROOT / "manage.py"), "shell", "--no-imports", "-c", script]
+        environment = {**os.environ, **site.environment, "DMS_HOME": str(site.home)}
+        environment["DJANGO_SETTINGS_MODULE"] = "dmsweb.settings"
+        read = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+        assert read.returncode == 0, read.stderr
+        assert json.loads(read.stdout) == stored
+        copy = (site.home / "db" / "dms.sqlite3").read_bytes()
+        assert not any(stored[name].encode() in copy for name in ("mail_password", "login_client_secret"))
 
 
 def files_in(home: Path) -> set[str]:

@@ -34,7 +34,13 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
         raise click.UsageError("--team needs on or off")
     path, asked = ("own", {"Only": choice == "on", "Team": team}) if choice else ("get", {})
     answer = session.call(f"{CONSENT}/{path}", asked)
-    session.show(answer, lambda out: _tell(out, answer))
+    # The answer lists only the teams that stay.
+    freed = (
+        f"the work of the team {team} may use the machines of other owners"
+        if team and choice == "off"
+        else ""
+    )
+    session.show(answer, lambda out: _tell(out, answer, freed))
 
 
 @verb(
@@ -46,10 +52,13 @@ def own_machines(session: Session, choice: str | None, team: str) -> None:
 def accept_site(session: Session, site: str, off: bool) -> None:
     """Invoke /dms/node/deployment/consent/accept."""
     answer = session.call(f"{CONSENT}/accept", {"Site": site, "Accept": not off})
-    session.show(answer, lambda out: _tell(out, answer))
+    done = f"{site} is {'no longer ' if off else ''}accepted"
+    session.show(answer, lambda out: _tell(out, answer, done))
 
 
-def _tell(out: Output, answer: dict[str, Any]) -> None:
+def _tell(out: Output, answer: dict[str, Any], done: str) -> None:
+    if done:
+        out.line(done)
     if answer["OwnMachinesOnly"]:
         out.line("your work stays on the machines of this site")
     else:
