@@ -23,7 +23,7 @@ from node.models import Node, Peer
 def offers_for(
     deployment: Deployment, ensemble: Ensemble, names: Sequence[str], allowed: AllowedSites
 ) -> list[Offered]:
-    """Return the bids that these ensemble nodes would take if they moved; none if those of the allowed sites suffice."""
+    """Return the bids that these ensemble nodes would take if they moved; none if the allowed sites suffice."""
     priced, _ = previews(Requested.of(ensemble, names), None, owner=deployment.owner, ahead=NOBODY_AHEAD)
     if winners_of(ensemble, names, within(allowed, priced)[0], {})[1] is None:
         return []

@@ -111,10 +111,11 @@ def test_accept_site_names_the_site_that_it_accepts_or_takes_back(dms):
         "deploy -f ensemble.json",
         "apply -f ensemble.json",
         "run -d --executor process",
-        "run -d --service one -f ensemble.json",
+        "run -d --service web",
     ],
 )
 def test_the_option_keeps_a_new_deployment_on_own_machines(dms, line):
+    Path("compose.yaml").write_text(COMPOSE.replace("${TAG}", "1"))
     dms(f"{line} --own-machines{' true' if line.startswith('run') else ''}")
     assert Deployment.objects.get().machines == "own"
 
