@@ -1,6 +1,6 @@
 """The same work on Nomad and on a site, in turns on one engine: from the first request to the engine's last event.
 
-It needs root, and the program `nomad` on PATH.
+It needs root, and the program `nomad` on PATH. DMS_BENCH_FIGURES=nomad-list,nomad-exec measures only those figures.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
@@ -58,9 +58,10 @@ WORKS = (
     Work("nomad-50-tasks", 1.0, 2, deployments=COUNT, each=1, short=True),
 )
 # The container in which commands run. Its cores are a limit only on the site, and a small one would slow the engine.
-AT_HAND = Work("commands", 0, 15, deployments=1, each=1, cores=1)
+AT_HAND = Work("commands", 0, 41, deployments=1, each=1, cores=1)
 # The seconds that our commands may take longer than Nomad's.
-LIST_MORE_S, EXEC_MORE_S = 0.15, 0.3
+MORE_S = {"nomad-list": 0.15, "nomad-exec": 0.3}
+FIGURES = (*MORE_S, *(work.name for work in WORKS))
 # Submits a work whose containers have a mark, and takes it away at the end of the context.
 Submit = Callable[[Work, str], AbstractContextManager[None]]
 
@@ -135,25 +136,26 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
     return float(max(event["timeNano"] for event in events)) / 1e9 - begun
 
 
-def commands(site: BenchSite, agent: Agent, rounds: int = AT_HAND.rounds) -> list[Result]:
+def commands(site: BenchSite, agent: Agent, figures: Collection[str]) -> list[Result]:
     """Measure a list and `exec NAME true` of both command lines in turns, each from its start to its end."""
     name = f"hand-{uuid.uuid4().hex[:8]}"
     environment = os.environ | {"DMS_HOME": str(site.home)}
     with on_site(site, AT_HAND, name), on_nomad(agent, AT_HAND, name):
         _wait(site, name, {"Running"})
         allocation = _running_on(agent, f"{name}-0")
-        pairs = (
-            ("nomad-list", LIST_MORE_S, ["ps"], ["job", "status"]),
-            ("nomad-exec", EXEC_MORE_S, ["exec", name, "true"], ["alloc", "exec", allocation, "true"]),
-        )
+        words = {
+            "nomad-list": (["ps"], ["job", "status"]),
+            "nomad-exec": (["exec", name, "true"], ["alloc", "exec", allocation, "true"]),
+        }
         results = []
-        for figure, more_s, ours, theirs in pairs:
+        for figure in figures:
+            ours, theirs = words[figure]
             print(figure, file=sys.stderr, flush=True)
             turns: dict[str, Callable[[], float]] = {
                 "ours": partial(seconds_of, [str(ROOT / "dms"), *ours], environment),
                 "Nomad": partial(agent.timed, *theirs),
             }
-            results.append(Result.within(more_s, figure, *in_turns(rounds, turns), "s"))
+            results.append(Result.within(MORE_S[figure], figure, *in_turns(AT_HAND.rounds, turns), "s"))
     _await_removal(name)
     return results
 
@@ -179,8 +181,17 @@ def _await_removal(mark: str) -> None:
             time.sleep(0.2)
 
 
+def chosen(text: str) -> list[str]:
+    """Return the figures that a list with commas names; all for an empty one."""
+    named = text.replace(",", " ").split()
+    if unknown := [name for name in named if name not in FIGURES]:
+        raise SystemExit(f"DMS_BENCH_FIGURES: no figure {', '.join(unknown)}; there are {', '.join(FIGURES)}")
+    return [name for name in FIGURES if name in named or not named]
+
+
 def run() -> list[Result]:
     """Measure each work on both in turns; the floor is Nomad."""
+    figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""))
     results: list[Result] = []
     with (
         tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
@@ -192,8 +203,9 @@ def run() -> list[Result]:
         deploy_one.until_running(site)  # builds the image
         ways: dict[str, Submit] = {"ours": partial(on_site, site), "Nomad": partial(on_nomad, agent)}
         measure(client.api, WORKS[0], ways["Nomad"])  # its first start does not count either
-        results += commands(site, agent)
-        for work in WORKS:
+        if of_commands := [name for name in figures if name in MORE_S]:
+            results += commands(site, agent, of_commands)
+        for work in (work for work in WORKS if work.name in figures):
             print(work.name, file=sys.stderr, flush=True)
             turns = {who: partial(measure, client.api, work, submit) for who, submit in ways.items()}
             results.append(Result.at_most(work.bar, work.name, *in_turns(work.rounds, turns), "s"))
