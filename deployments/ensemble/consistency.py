@@ -6,7 +6,6 @@ from dataclasses import replace
 from ipaddress import IPv4Network
 
 from deployments.ensemble import limits
-from deployments.ensemble.binding import Listeners
 from deployments.ensemble.graph import Cycle, levels_of
 from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, own_names
 from deployments.ensemble.members.fields import Fields
@@ -16,6 +15,7 @@ from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.standby import data_warning, standby_name
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
+from node.machine.rules.binding import Listeners
 
 
 class Places:

@@ -10,8 +10,8 @@ from decimal import Decimal
 from typing import Any
 
 from deployments.ensemble import model
-from deployments.ensemble.binding import read_binding, written
 from deployments.ensemble.units import centicores
+from node.machine.rules.binding import read_binding, written
 
 
 def ensemble_document(ensemble: model.Ensemble) -> dict[str, Any]:

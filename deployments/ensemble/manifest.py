@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from deployments.ensemble.binding import written
+from node.machine.rules.binding import written
 
 DNS_SUFFIX = ".internal"
 Json = Mapping[str, Any]

@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import Any
 
 from capabilities.rules.version import reaches
-from deployments.ensemble.binding import is_loopback
 from deployments.ensemble.copies import ports_apart
 from deployments.ensemble.members.container import FILES, KEEPING, KEEPING_SINCE, MODIFIED
 from deployments.ensemble.model import (
@@ -21,6 +20,7 @@ from deployments.ensemble.model import (
     Ensemble,
     SupervisorSpec,
 )
+from node.machine.rules.binding import is_loopback
 
 
 def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:

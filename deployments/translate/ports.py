@@ -8,11 +8,11 @@ from dataclasses import dataclass
 
 from capabilities.rules.product import DMS
 from deployments.ensemble import limits
-from deployments.ensemble.binding import Listeners, address_of, written
 from deployments.ensemble.members.nodes import MAX_PORT
 from deployments.ensemble.problems import Mark
 from deployments.ensemble.text.tree import Mapping, Scalar, Tree
 from deployments.translate.notes import Notes, Part
+from node.machine.rules.binding import Listeners, address_of, written
 
 _SHORT = re.compile(
     r"(?:(?:(?P<host>\[[0-9A-Fa-f:.]*\]|[^:\[\]]+):)?(?P<published>[0-9-]*):)?(?P<target>[0-9-]+)(?:/(?P<protocol>\w+))?"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from dmsweb.launch.bytecode import ROOMS
 from tests.e2e.working import deploy, ensemble, reached
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
@@ -101,6 +103,39 @@ def test_ps_show_and_exec_take_the_project_from_the_folder(project: Project) -> 
     assert project.dms("show").startswith("daily  Running")
     assert project.dms("exec", "web", "--", "sh", "-c", "echo $GREETING") == "one\n"
     assert "deployment wep not found" in project.dms("ps", "wep", code=1)
+
+
+# Runs a verb, and then prints the modules that it has loaded.
+LOADING = """
+import sys
+before = set(sys.modules)
+from dmsweb.cli.main import run
+assert run(sys.argv[1:]) == 0
+print("\\n", *(name for name in sys.modules.keys() - before if hasattr(sys.modules[name], "__file__")))
+"""
+# urllib3 loads these if they are installed.
+OPTIONAL = {"brotli", "_brotli", "backports"}
+
+
+@pytest.mark.parametrize(
+    ("line", "libraries"),
+    [
+        *((line, set()) for line in ("ps", "ls", "ps daily", "get allocations", "show daily", "logs daily")),
+        ("exec daily web true", {"websockets"}),
+    ],
+)
+def test_a_daily_verb_loads_only_the_libraries_that_it_needs(
+    project: Project, tmp_path: Path, line: str, libraries: set[str]
+) -> None:
+    """Loading is most of a verb's time, which the bench `nomad` measures."""
+    environment = {**os.environ, **project.site.environment, "DMS_HOME": str(project.site.home)}
+    command = [sys.executable, "-c", LOADING, *line.split()]
+    done = subprocess.run(command, cwd=tmp_path, env=environment, input=b"", capture_output=True, timeout=60)
+    assert done.returncode == 0, done.stderr
+    modules = done.stdout.decode().splitlines()[-1].split()
+    packages = {name.partition(".")[0] for name in modules}
+    assert packages - {*sys.stdlib_module_names, *ROOMS, *OPTIONAL} == {"click", "urllib3", *libraries}
+    assert ("asyncio" in packages) == ("websockets" in libraries)
 
 
 def test_the_logs_of_all_are_merged_by_time_and_that_of_one_stays_plain(project: Project) -> None:

@@ -8,12 +8,12 @@ from enum import StrEnum
 from typing import Any
 
 from deployments.change.rules.members import Member, members_between
-from deployments.ensemble.binding import written
 from deployments.ensemble.document import allocation_document, ensemble_document, node_document
 from deployments.ensemble.members.container import BUILD
 from deployments.ensemble.model import START_FIRST, AllocationType, Ensemble, UpdateSpec
 from deployments.image.rules import PULLED
 from deployments.rules.versions import Wanted, outline
+from node.machine.rules.binding import written
 
 
 class Fate(StrEnum):

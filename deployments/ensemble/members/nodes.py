@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from capabilities.rules.product import DMS
 from deployments.ensemble import fragments
-from deployments.ensemble.binding import EXAMPLE, is_binding, is_loopback, read_binding
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
 from deployments.ensemble.model import (
     NODE_RECOVERIES,
@@ -18,6 +17,7 @@ from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Scalar, Sequence, Tree
 from node.capability.rules.location import CODES, CONTINENTS, continent_of
+from node.machine.rules.binding import EXAMPLE, is_binding, is_loopback, read_binding
 
 MAX_PORT = 65_535
 PRIVILEGED = 1_024  # a node offers lower ports only if its owner has set such a range

@@ -10,6 +10,7 @@ from capabilities.rules.product import DMS
 from dmsweb.cli.common.output import Output, moment, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import deployment_argument, meant
+from node.machine.rules.binding import written
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word, word_of
 
@@ -209,10 +210,6 @@ def reason_rows(reasons: list[dict[str, Any]]) -> list[list[str]]:
 
 def ports_of(ports: list[dict[str, Any]]) -> str:
     """Return public ports as `PUBLIC->PRIVATE/PROTOCOL`."""
-    from deployments.ensemble.binding import (
-        written,
-    )  # its package loads the parser, which other verbs do not need
-
     return ", ".join(
         f"{written(port.get('address', ''), port['public'])}->{port['private']}/{port['protocol']}"
         for port in ports

@@ -15,12 +15,12 @@ from deployments.bids.rules.request import Requested
 from deployments.bids.services.bidding import offers
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble import parse, parse_document
-from deployments.ensemble.binding import read_binding, written
 from deployments.ensemble.document import ensemble_document, ensemble_of, node_document
 from deployments.ensemble.manifest import allocation_manifest
 from deployments.ensemble.parts import addresses_of
 from deployments.rules.ports import PortBinding
 from deployments.translate import translate
+from node.machine.rules.binding import read_binding, written
 from node.models import PortReservation, Reservation
 from tests.unit.deployments import world
 from workers.executors.base import ExecutionRequest
