@@ -118,12 +118,13 @@ def users_of(images: Sequence[Image], identity: Identity) -> dict[int, Users]:
         for node in machines
         if one.may_come_to(node)
     ]
-    seen = set(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", flat=True))
+    seen = dict(visible_to(identity).filter(pk__in={line[1] for line in lines}).values_list("pk", "name"))
     for pk, deployment, node_id, reference in lines:
         there = nodes[node_id]
         for key in asked_for([str(reference)], {name: row.names for name, row in there.items()}):
             if deployment in seen:
                 found[there[key].pk].allocations.append(public_id(pk))
+                found[there[key].pk].deployments[public_id(pk)] = seen[deployment]
             else:
                 found[there[key].pk].others += 1
     return found

@@ -11,7 +11,7 @@ function colours() {
 
 function options(box, names) {
   const paint = colours();
-  const axis = { stroke: paint.text, grid: { stroke: paint.grid, width: 1 }, ticks: { show: false }, font: "12px system-ui" };
+  const axis = { stroke: paint.text, grid: { stroke: paint.grid, width: 1 }, ticks: { show: false }, font: `11px ${getComputedStyle(document.body).fontFamily}` };
   return {
     width: box.clientWidth,
     height: 200,

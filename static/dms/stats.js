@@ -43,7 +43,7 @@ function options(box, picture, days) {
   const style = getComputedStyle(document.documentElement);
   const of = (name) => style.getPropertyValue(name).trim();
   const paint = [of("--dms-blue"), of("--dms-orange"), of("--dms-green"), of("--dms-grey")];
-  const axis = { stroke: of("--dms-muted"), grid: { stroke: of("--dms-grid"), width: 1 }, ticks: { show: false }, font: "12px system-ui" };
+  const axis = { stroke: of("--dms-muted"), grid: { stroke: of("--dms-grid"), width: 1 }, ticks: { show: false }, font: `11px ${getComputedStyle(document.body).fontFamily}` };
   return {
     width: box.clientWidth,
     height: HEIGHT,

@@ -162,7 +162,7 @@ def test_one_click_says_who_fills_a_machine(lab: Site) -> None:
 def test_full_pages_are_accessible_and_fit(lab: Site, width: int, theme: str) -> None:
     nodes = [f"/nodes/{node['id']}/" for node in lab.read("/nodes/")["items"]]
     lists = ["/", "/deployments/", "/nodes/", "/people/", "/teams/", "/queue/", "/audit/", "/admin/"]
-    usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment")]
+    usage = [f"/usage/?by={by}" for by in ("person", "team", "deployment", "deployment&period=week")]
     with chromium() as browser, visitor(browser, lab, width=width, theme=theme) as window:
         log_in(window)
         for path in (*lists, *usage, *nodes[:2], "/admin/deployments/deployment/"):

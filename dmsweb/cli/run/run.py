@@ -321,9 +321,9 @@ def _split(words: tuple[str, ...], executor: str) -> tuple[str, tuple[str, ...]]
 def literal(ensemble: dict[str, Any]) -> str:
     """Return the ensemble as JSON with `${..}` escaped: the shell has expanded the variables already.
 
-    `${secret:NAME}` stays, because the site has the value.
+    `${secret:NAME}` stays, because the site has the value. People read and edit this text on the pages.
     """
-    return _escaped(json.dumps(ensemble))
+    return _escaped(json.dumps(ensemble, indent=2))
 
 
 def _escaped(text: str) -> str:

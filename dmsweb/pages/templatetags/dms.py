@@ -19,7 +19,7 @@ from django.utils.safestring import SafeString
 from capabilities.people.services import team_ids
 from deployments.models import Deployment
 from deployments.rules.reasons import NONE_SO_LARGE
-from deployments.selectors import lacks_on
+from deployments.selectors import lacks_on, visible_to
 from dmsweb.pages.rules import left as bar_left
 from dmsweb.pages.wording.rules.terms import with_capital, without_groups
 from dmsweb.pages.wording.shown import LONG_ID, as_text, with_links
@@ -27,6 +27,7 @@ from node.actors import invocation
 from node.capability.rules.money import Total, money_or_none
 from node.machine.rules.instances import public_id
 from node.machine.rules.quantities import show_bytes
+from node.models import Node
 from node.pages.panel import place_of
 from node.pages.rules.formats import cores, gib, short, since, span
 from node.pages.rules.meters import Meter
@@ -375,6 +376,15 @@ def amount(of: Any) -> SafeString:
 
 
 register.filter("allocation_id", public_id)
+
+
+@register.simple_tag(takes_context=True)
+def deployments_on(context: dict[str, Any], node: Node) -> dict[str, str]:
+    """Return the deployment's name for each allocation with room on a machine, if the person may see it."""
+    lines = dict(node.reservations.values_list("allocation_id", "deployment_id"))
+    seen = visible_to(context["identity"]).filter(pk__in=node.reservations.values("deployment_id"))
+    names = dict(seen.values_list("pk", "name"))
+    return {key: names[deployment] for key, deployment in lines.items() if deployment in names}
 
 
 @register.filter

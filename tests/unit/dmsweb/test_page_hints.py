@@ -9,6 +9,7 @@ import pytest
 from django.template import Context, Template
 from django.urls import reverse
 
+from deployments.bids.services.rounds import REQUEST
 from dmsweb.accounts.roles import role_assign
 from dmsweb.pages.wording.rules.commands import PAGES, Command, pieces
 from dmsweb.pages.wording.rules.terms import with_capital, without_groups
@@ -47,6 +48,11 @@ def test_a_command_in_a_hint_becomes_a_link(hint: str, shown: str) -> None:
         ("here.main completed", "main finished"),
         ("1 allocation started", "everything has started"),
         ("not placed: here: cpu: 4 cores needed", "no machine fits: cpu: 4 cores needed"),
+        ("not placed: node1: cpu: 4 cores needed", "no machine fits: cpu: 4 cores needed"),
+        (
+            f"desk did not bid: this site has no token that allows it to call {REQUEST} there",
+            "desk did not bid: it does not lend to this site",
+        ),
         ("the deadline passed while Provisioning", "the deadline passed while starting"),
         ("name an allocation of the ensemble", "name a service of the deployment"),
         ("ask the node's owner", "ask the machine's owner"),

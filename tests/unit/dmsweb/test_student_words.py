@@ -145,6 +145,11 @@ def test_the_list_of_volumes_names_the_deployment_that_mounts_one(student: Clien
     assert "main of notebook" in "".join(FirstSight(student.get("/volumes/").content.decode()).texts)
 
 
+def test_the_page_of_a_machine_names_the_deployments_that_hold_room(student: Client, people: Any) -> None:
+    address = f"/nodes/{people.node.pk}/"
+    assert "main of notebook" in "".join(FirstSight(student.get(address).content.decode()).texts)
+
+
 def test_the_chart_of_usage_has_text_and_is_never_empty(people: Any) -> None:
     client = people.client("bob")
     assert "usage-charts" not in client.get("/usage/?period=week").content.decode()

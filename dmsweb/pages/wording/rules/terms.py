@@ -32,8 +32,12 @@ _SENTENCES: Final = (
     (r"^\d+ allocations? started$", "everything has started"),
     (r"^all allocations have completed$", "everything has finished"),
     (r"^(\S+) completed\b", r"\1 finished"),
-    (r"not placed: (?:here: )?", "no machine fits: "),
+    (r"not placed: (?:here: |node1: )?", "no machine fits: "),
     (r"answered for here\b", "answered"),
+    (
+        r"this site has no token that allows it to call /dms/deployment/request there",
+        "it does not lend to this site",
+    ),
     (r"\bshut (it|them) down\b", r"stop \1"),
     (r"\braise allocations\.([\w-]+)\.resources\.ram\.size", r"give \1 more memory"),
     (r"\braise allocations\.([\w-]+)\.resources\.disk\.size", r"give \1 more disk"),
