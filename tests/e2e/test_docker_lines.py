@@ -1,6 +1,8 @@
-"""Command lines as Docker's and Compose's introductions have them, with `dms` in place of `docker`.
+"""Command lines of Docker's and Compose's getting-started pages, with `dms` in place of `docker`.
 
-Each does the same, or names the command that does. Only images, public ports and ids differ from those pages.
+Each does the same, or names the command that does. Only images, public ports and ids differ from those pages, which
+are "What is Docker?", "Docker concepts", the workshop and Compose's quickstart in the repository docker/docs. A line
+that they do not have ends with `# more`.
 """
 
 from __future__ import annotations
@@ -27,9 +29,14 @@ from tests.support.services import free_port, wait_for
 from tests.support.site import Site
 
 # No registry is asked, so small images with these commands stand in for those of the pages.
+SERVER = (
+    "trap exit TERM; echo listening; echo welcome > /tmp/index.html; httpd -p {} -h /tmp; sleep 1000 & wait"
+)
 STAND_INS = {
     "hello-world": "echo Hello from Docker!",
-    "welcome-to-docker": "echo listening; echo welcome > /tmp/index.html; exec httpd -f -p 80 -h /tmp",
+    "docker/welcome-to-docker": SERVER.format(80),
+    "getting-started": SERVER.format(3000),
+    "postgres": "echo password $POSTGRES_PASSWORD",
 }
 COMPOSE = f"""
 x-small: &small {{image: "{IMAGE}", init: true, cpus: 0.2, mem_limit: 32m}}
@@ -46,15 +53,21 @@ volumes: {{data: }}
 """
 ELSEWHERE = {
     "docker build -t getting-started .": "compose up -d",
+    "docker build --platform linux/amd64 -t YOUR-USER-NAME/getting-started .": "compose up -d",
     "docker tag getting-started YOUR-USER-NAME/getting-started": "registry login",
     "docker push YOUR-USER-NAME/getting-started": "registry login",
-    "docker login -u YOUR-USER-NAME": "registry login",
+    "docker login -u YOUR-USER-NAME  # more": "registry login",
     "docker search docker/welcome-to-docker": "images",
+    "docker image history docker/welcome-to-docker": "images",
     "docker volume create todo-db": "run -v NAME:/data",
-    "docker run -dp 127.0.0.1:3000:3000 --mount type=volume,src=todo-db,target=/etc/todos app": "run -v NAME:",
+    "docker run -dp 127.0.0.1:3000:3000 --mount type=volume,src=todo-db,target=/etc/todos getting-started": "run -v",
+    'docker run -it --mount type=bind,src="$(pwd)",target=/src ubuntu bash': "run --upload DIR",
+    "docker run -P nginx": "run -p 80",
     "docker network create todo-app": "compose up -d",
+    "docker network ls": "compose up -d",
     "docker run -it --network todo-app nicolaka/netshoot": "compose up -d",
-    "docker compose watch": "compose up -d",
+    "docker run -d -e POSTGRES_PASSWORD=secret -p 5434:5432 --network mynetwork postgres": "compose up -d",
+    "docker compose watch  # more": "compose up -d",
     "docker compose up --watch": "compose up -d",
     "docker compose config": "validate",
 }
@@ -68,7 +81,7 @@ class Shell:
     instead: dict[str, str]
 
     def words(self, line: str) -> list[str]:
-        program, *words = shlex.split(line)
+        program, *words = shlex.split(line, comments=True)
         assert program == "docker"
         return [self.instead.get(word, word) for word in words]
 
@@ -91,12 +104,12 @@ class Shell:
 def typed(site: Site) -> Iterator[Shell]:
     require("docker")
     site.cli("run", "--rm", IMAGE, "true")  # the site builds this image at its first use
-    names = {name: f"dms.local/{name}:{uuid.uuid4().hex[:8]}" for name in STAND_INS}
+    names = {name: f"dms.local/{Path(name).name}:{uuid.uuid4().hex[:8]}" for name in STAND_INS}
     with closing(docker.from_env()) as engine:
         for name, tag in names.items():
             text = f"FROM {IMAGE}\nCMD {json.dumps(['sh', '-c', STAND_INS[name]])}\n"
             engine.images.build(fileobj=io.BytesIO(text.encode()), tag=tag, rm=True)
-        yield Shell(site, names | {"ubuntu": IMAGE, "/bin/bash": "/bin/sh"})
+        yield Shell(site, names | {"ubuntu": IMAGE, "alpine": IMAGE, "/bin/bash": "/bin/sh"})
         for tag in names.values():
             engine.images.remove(tag, force=True)
 
@@ -114,34 +127,75 @@ def test_a_line_that_cannot_work_names_the_command_that_does(typed: Shell, line:
 
 
 def test_the_first_lines_run_a_container_to_its_end(typed: Shell) -> None:
-    assert re.fullmatch(r"dms \S+\nmachine .*\n", typed("docker version"))
-    assert "--cpus" in typed("docker help run")
-    assert typed("docker run hello-world") == "Hello from Docker!\n"
+    assert re.fullmatch(r"dms \S+\nmachine .*\n", typed("docker version  # more"))
+    assert "--cpus" in typed("docker help run  # more")
+    assert typed("docker run hello-world  # more") == "Hello from Docker!\n"
     assert "hello-world" not in typed("docker ps")
     assert re.search(r"hello-world.* Finished +admin ", typed("docker ps -a"))
-    assert typed("docker images") == typed("docker image ls")
-    key = typed("docker run -d --cpus 0.5 -m 64m -w /tmp ubuntu sh -c 'test $PWD = /tmp && exit 7'").strip()
-    assert typed(f"docker wait {key}") == "7\n"
-    assert typed(f"docker rm {' '.join(typed('docker ps -aq').split())}").count("is deleted") == 2
+    assert typed("docker images  # more") == typed("docker image ls")
+    key = typed(
+        "docker run -d --cpus 0.5 -m 64m -w /tmp ubuntu sh -c 'test $PWD = /tmp && exit 7'  # more"
+    ).strip()
+    assert typed(f"docker wait {key}  # more") == "7\n"
+    ended = typed("docker ps -aq  # more").split()
+    assert typed(f"docker rm {' '.join(ended)}").count("is deleted") == 2
 
 
 def test_a_server_is_started_looked_at_and_removed(typed: Shell) -> None:
     port = free_port()
-    key = typed(f"docker run -d -p 127.0.0.1:{port}:80 --name welcome welcome-to-docker").strip()
+    key = typed(
+        f"docker run -d -p 127.0.0.1:{port}:80 --name welcome docker/welcome-to-docker  # more"
+    ).strip()
     reached(typed.site, key, "Running")
     assert re.search(rf"welcome +Running +admin +\S+ +{port}->80", typed("docker ps"))
-    assert "welcome" in typed("docker container ls")
+    assert "welcome" in typed("docker container ls  # more")
     wait_for(lambda: typed("docker logs welcome") == "listening\n", what="the log")
-    assert typed("docker exec welcome ls -1 /tmp") == "index.html\n"
+    assert typed("docker exec welcome ls -1 /tmp  # more") == "index.html\n"
     assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).text == "welcome\n"
-    assert [one["id"] for one in json.loads(typed("docker inspect welcome"))] == [key]
-    with typed.in_terminal("docker exec -it welcome sh") as shell:
+    assert [one["id"] for one in json.loads(typed("docker inspect welcome  # more"))] == [key]
+    with typed.in_terminal("docker exec -it welcome sh  # more") as shell:
         shell.type("exit 4\n")
         assert shell.ended() == 4
     assert "./dms rm -f welcome" in typed("docker rm welcome", code=1)
     assert typed(f"docker stop {key[:12]}") == "welcome is stopping\n"
     assert typed("docker logs -f welcome") == "listening\n"
     assert typed("docker rm -f welcome").startswith(f"welcome ({key[:8]}) is deleted")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "docker run -d -p {port}:80 docker/welcome-to-docker",
+        "docker run -dp 127.0.0.1:{port}:3000 getting-started",
+    ],
+)
+def test_a_server_answers_at_its_port_and_is_removed_right_after_its_stop(typed: Shell, line: str) -> None:
+    port = free_port()
+    key = typed(line.format(port=port)).strip()
+    reached(typed.site, key, "Running")
+    wait_for(lambda: typed(f"docker logs {key}") == "listening\n", what="the log")
+    assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).text == "welcome\n"
+    assert key[:8] in typed("docker ps")
+    typed(f"docker stop {key}")
+    assert "is deleted" in typed(f"docker rm {key}")
+
+
+def test_a_container_does_not_see_the_files_of_the_one_before(typed: Shell) -> None:
+    assert typed("docker run --rm alpine touch greeting.txt") == ""
+    assert "No such file" in typed("docker run --rm alpine stat greeting.txt", code=1)
+
+
+def test_options_override_the_defaults_of_an_image(typed: Shell, folder: Path) -> None:
+    (folder / ".env").write_text("foo=from a file\n")
+    assert "foo=bar\n" in typed("docker run -e foo=bar postgres env")
+    assert "foo=from a file\n" in typed("docker run --env-file .env postgres env")
+    key = typed('docker run -d -e POSTGRES_PASSWORD=secret --memory="512m" --cpus=".5" postgres').strip()
+    assert typed(f"docker logs -f {key}") == "password secret\n"
+
+
+def test_a_volume_begins_with_its_first_use_and_is_inspected(typed: Shell) -> None:
+    typed("docker run --rm -v todo-db:/etc/todos alpine touch /etc/todos/todo.db  # more")
+    assert re.search(r"volume: +todo-db\n", typed("docker volume inspect todo-db"))
 
 
 def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> None:
@@ -152,7 +206,7 @@ def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> No
         assert shell.raw()
         shell.type("exit 5\n")
         assert shell.ended() == 5
-    with typed.in_terminal("docker run -it --rm ubuntu echo at once") as short:
+    with typed.in_terminal("docker run -it --rm ubuntu echo at once  # more") as short:
         short.until("at once")
         assert short.ended() == 0
 
@@ -160,17 +214,27 @@ def test_run_with_a_terminal_gives_a_shell_and_its_exit_code(typed: Shell) -> No
 def test_the_lines_of_compose_bring_a_project_up_and_down(typed: Shell, folder: Path) -> None:
     (folder / "compose.yaml").write_text(COMPOSE)
     assert typed("docker compose up -d").startswith("composetest  Running")
-    assert re.findall(r"^(\w+) +1 +Running", typed("docker compose ps"), re.MULTILINE) == ["redis", "web"]
-    assert sorted(typed("docker compose logs").splitlines()) == ["redis | ready", "web   | serving"]
+    assert re.findall(r"^(\w+) +1 +Running", typed("docker compose ps  # more"), re.MULTILINE) == [
+        "redis",
+        "web",
+    ]
+    assert sorted(typed("docker compose logs  # more").splitlines()) == ["redis | ready", "web   | serving"]
+    for line, shown in {"docker compose logs -f": "ready", "docker compose logs -f web": "serving"}.items():
+        with typed.in_terminal(line) as following:
+            following.until(shown)
+    assert "Running" in typed("docker compose up -d --build")
     assert "REDIS_HOST=redis" in typed("docker compose exec web env")
-    assert typed("docker compose run --rm web sh -c 'echo $REDIS_HOST'") == "redis\n"
-    assert "data" in typed("docker volume ls")
+    assert typed("docker compose run --rm web sh -c 'echo $REDIS_HOST'  # more") == "redis\n"
+    assert "data" in typed("docker volume ls  # more")
     with typed.in_terminal("docker compose up") as following:
         following.until("serving")
         following.type("\x03")
         following.until("composetest is stopped")
         assert following.ended() == 0
-    assert "2 ended" in typed("docker compose ps")
-    assert re.search("composetest +Stopped", typed("docker compose ls"))
+    assert "2 ended" in typed("docker compose ps  # more")
+    assert re.search("composetest +Stopped", typed("docker compose ls  # more"))
+    assert "is deleted" in typed("docker compose down")
+    assert "composetest_data" in typed("docker volume ls  # more")
+    typed("docker compose up -d")
     assert "composetest_data" in typed("docker compose down --volumes")
-    assert "composetest" not in typed("docker volume ls")
+    assert "composetest" not in typed("docker volume ls  # more")

@@ -33,11 +33,12 @@ _NETWORK = (
 )
 _WATCH = f"files are not watched; {DMS} compose up -d builds and replaces what has changed"
 _IN_A_FILE = f"write that in compose.yaml, then {DMS} compose up -d"
+_LAYERS = f"{DMS} images lists the images with their sizes; docker on their machine shows their layers"
 _REGISTRY = f"{DMS} login is for sites; {DMS} registry login logs in at a registry of images"
 
 # The keys are a command without `dms`, with the verb or the option that it lacks.
 INSTEAD = {
-    **dict.fromkeys(("build", "buildx", "image build", "compose build"), _BUILD),
+    **dict.fromkeys(("build", "buildx", "commit", "image build", "compose build"), _BUILD),
     **dict.fromkeys(("push", "tag", "image push", "image tag", "compose push"), _PUSH),
     **dict.fromkeys(("network", "run --network", "run --net", "run --network-alias", "run --link"), _NETWORK),
     **dict.fromkeys(("compose watch", "compose up --watch"), _WATCH),
@@ -47,9 +48,11 @@ INSTEAD = {
     **dict.fromkeys(
         ("exec -w", "exec --workdir"), f"change it in the command: {DMS} exec NAME -- sh -c 'cd DIR'"
     ),
+    **dict.fromkeys(("history", "image history"), _LAYERS),
     "search": f"{DMS} images lists the images here; search a registry on its own pages",
     "system": f"{DMS} prune --all deletes what has ended, and {DMS} resources shows what is used",
     "volume create": f"a volume begins when a deployment mounts it: {DMS} run -v NAME:/data IMAGE",
+    "volume prune": f"{DMS} volume list lists the volumes, and {DMS} volume delete NAME deletes one",
     "image prune": f"{DMS} images lists the images, and {DMS} image delete NAME deletes one",
     "compose config": f"{DMS} validate checks the project, and {DMS} translate compose.yaml prints its ensemble",
     "compose pull": f"{DMS} apply --pull replaces the services whose image has changed",
