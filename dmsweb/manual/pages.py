@@ -71,13 +71,18 @@ def parse(name: str, markdown: str) -> Page:
     return Page(name, SafeString(reader.renderer.render(tokens, reader.options, {})), sections)
 
 
+def anchor_of(title: str) -> str:
+    """Return the anchor that a heading has on GitHub, so that the same links work everywhere."""
+    return re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
+
+
 def _sections(tokens: Sequence[Token]) -> Iterator[Section]:
-    """Yield the sections, and give each heading the anchor that it has on GitHub, so that the same links work."""
+    """Yield the sections, and give each heading its anchor."""
     seen: Counter[str] = Counter()
     starts = [place for place, token in enumerate(tokens) if token.type == "heading_open"]
     for start, end in pairwise([*starts, len(tokens)]):
         title = _plain(tokens[start + 1])
-        words = re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-")
+        words = anchor_of(title)
         anchor = f"{words}-{seen[words]}" if seen[words] else words
         seen[words] += 1
         tokens[start].attrSet("id", anchor)

@@ -156,6 +156,8 @@ def test_the_superuser_logs_in_to_styled_pages(stack: Stack) -> None:
         for path in ("/", "/admin/"):
             files = re.findall(r'(?:href|src)="(/static/[^"#]+)', browser.get(path).text)
             assert {browser.get(file).status_code for file in set(files)} == {200}
+        assert "/help/capabilities/" in browser.get("/help/", params={"words": "chain"}).text
+        assert browser.get("/help/file/pictures/chain.svg").status_code == 200
 
 
 def test_the_image_has_the_locked_packages_and_no_compiler(stack: Stack) -> None:

@@ -16,6 +16,7 @@ import httpx
 import pytest
 from packaging.requirements import Requirement
 
+from dmsweb.manual.contents import attachments, chapters, sources
 from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.wheel import locked_versions, wheel_build
@@ -95,6 +96,13 @@ def test_the_demo_runs_and_writes_nothing_beside_its_home(installed: Environment
     assert (answer["status"], answer["log"]) == ("Completed", "hello from hello\n")
     assert installed.files() == before
     assert list((installed.folder / "empty").iterdir()) == []
+
+
+def test_help_has_every_page_and_picture_of_the_manual(installed: Environment) -> None:
+    listing = "from dmsweb.manual.contents import *; print(chapters(), *sources(), *sorted(attachments()))"
+    python = installed.folder / "venv" / "bin" / "python"
+    found = subprocess.check_output([python, "-I", "-c", listing], cwd=installed.folder, text=True)
+    assert found == " ".join([str(chapters()), *sources(), *sorted(attachments())]) + "\n"
 
 
 def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:

@@ -16,8 +16,8 @@ def test_the_table_knows_every_stored_status() -> None:
 
 
 def test_each_arrow_of_the_design_page_is_in_the_table() -> None:
-    page = (settings.BASE_DIR / "docs/engine.md").read_text()
-    drawn = re.findall(r"^ {4}(\w+) --> (\w+)", page.partition("\n## Status\n")[2], re.MULTILINE)
+    picture = (settings.BASE_DIR / "docs/pictures/status.svg").read_text()
+    drawn = re.findall(r"<title>(\w+)&#45;&gt;(\w+)</title>", picture)
     assert {name for arrow in drawn for name in arrow} == set(states.ARROWS)
     assert [(source, target) for source, target in drawn if target not in states.ARROWS[source]] == []
 

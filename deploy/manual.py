@@ -1,0 +1,44 @@
+"""How MkDocs builds the manual: the README is its first page, and gives the order of the others, as in Help.
+
+mkdocs.yml names this file.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from html import escape
+from pathlib import Path
+
+from mkdocs.config.defaults import MkDocsConfig
+from mkdocs.structure.files import File, Files
+
+ROOT = Path(__file__).resolve().parents[1]
+sys.path.insert(0, str(ROOT))
+from dmsweb.manual.contents import chapters  # noqa: E402 - found only now
+from dmsweb.manual.pages import anchor_of  # noqa: E402
+
+LINK_TO_SOURCE = re.compile(r"\[([^\]]+)\]\(\.\./([^)]+)\)")
+CODE_OR_ESCAPE = re.compile(r"`[^`\n]+`|\\([<$])")
+
+
+def on_config(config: MkDocsConfig) -> None:
+    """Order the pages, and give headings the anchors that they have in Help."""
+    config.nav = [
+        {"Overview": "index.md"},
+        *({one.title: [{page.title: f"{page.name}.md"} for page in one.entries]} for one in chapters()),
+    ]
+    config.mdx_configs["toc"] = {"slugify": lambda title, _separator: anchor_of(title)}
+
+
+def on_files(files: Files, config: MkDocsConfig) -> None:
+    """Add the README, with its links as seen from `docs/`."""
+    readme = (ROOT / "README.md").read_text(encoding="utf-8")
+    moved = re.sub(r"\]\((?!\w+:|#)", "](../", readme).replace("](../docs/", "](")
+    files.append(File.generated(config, "index.md", content=moved))
+
+
+def on_page_markdown(markdown: str, **_others: object) -> str:
+    """Name the files of the source, which the site lacks, and undo the escapes that only GitHub's Markdown knows."""
+    named = LINK_TO_SOURCE.sub(r'<span title="In the source: \2">\1</span>', markdown)
+    return CODE_OR_ESCAPE.sub(lambda one: escape(one[1]) if one[1] else one[0].replace(r"\|", "|"), named)

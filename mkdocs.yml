@@ -1,0 +1,12 @@
+# `mkdocs build` makes a static site of docs/. The order of its pages is that of the README, as in Help.
+site_name: dmsweb
+strict: true
+hooks: [deploy/manual.py]
+exclude_docs: "*.dot"
+theme:
+  name: readthedocs
+  highlightjs: false  # it would be loaded from another host
+validation:
+  omitted_files: warn
+  unrecognized_links: warn
+  anchors: warn

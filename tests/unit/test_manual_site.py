@@ -1,0 +1,63 @@
+"""MkDocs makes a static site of the manual, with the order and the words that Help has."""
+
+from __future__ import annotations
+
+import html
+import json
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dmsweb.manual.contents import DOCS, chapters, sources
+from dmsweb.manual.pages import page_of
+from tests.support.require import ROOT
+
+pytestmark = pytest.mark.xdist_group("manual-site")
+
+
+@pytest.fixture(scope="module")
+def built(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("manual")
+    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--site-dir", str(folder)]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return folder
+
+
+def words(markup: str) -> list[str]:
+    return html.unescape(re.sub(r"<[^>]+>", " ", markup)).split()
+
+
+def test_the_pages_have_the_order_of_help(built: Path) -> None:
+    listed = re.findall(r'class="reference internal" href="([\w-]+)/"', (built / "index.html").read_text())
+    assert listed == [entry.name for chapter in chapters() for entry in chapter.entries]
+
+
+def test_each_page_has_the_words_that_it_has_in_help(built: Path) -> None:
+    """The two read Markdown with different libraries, which disagree about some lists and escapes."""
+    for name in sources():
+        page = (built / name / "index.html").read_text("utf-8")
+        text = page.partition('itemprop="articleBody">')[2].partition("<footer>")[0]
+        assert words(text) == words(page_of(name).html), name
+
+
+def test_the_search_knows_the_sections(built: Path) -> None:
+    index = json.loads((built / "search" / "search_index.json").read_text("utf-8"))
+    assert {one["location"]: one["title"] for one in index["docs"]}["queue/#fair-turns"] == "Fair turns"
+
+
+def test_the_site_loads_nothing_from_another_host(built: Path) -> None:
+    assert re.findall(r'<(?:script|link|img)[^>]*="(?:https?:)?//', (built / "index.html").read_text()) == []
+
+
+def test_diagrams_are_pictures() -> None:
+    assert [name for name, path in sources().items() if "```mermaid" in path.read_text("utf-8")] == []
+
+
+@pytest.mark.parametrize("source", sorted(DOCS.glob("pictures/*.dot")), ids=lambda path: path.name)
+def test_a_diagram_has_the_arrows_of_its_source(source: Path) -> None:
+    drawn = re.findall(r"<title>(\w+)&#45;&gt;(\w+)</title>", source.with_suffix(".svg").read_text())
+    assert sorted(drawn) == sorted(re.findall(r"(\w+) -> (\w+)", source.read_text()))
