@@ -169,13 +169,18 @@ def test_a_server_is_started_looked_at_and_removed(typed: Shell) -> None:
         "docker run -dp 127.0.0.1:{port}:3000 getting-started",
     ],
 )
-def test_a_server_answers_at_its_port_and_is_removed_right_after_its_stop(typed: Shell, line: str) -> None:
+def test_a_server_answers_at_its_port_and_is_started_or_removed_right_after_its_stop(
+    typed: Shell, line: str
+) -> None:
     port = free_port()
     key = typed(line.format(port=port)).strip()
     reached(typed.site, key, "Running")
     wait_for(lambda: typed(f"docker logs {key}") == "listening\n", what="the log")
     assert httpx.get(f"http://127.0.0.1:{port}/", trust_env=False, timeout=60).text == "welcome\n"
     assert key[:8] in typed("docker ps")
+    typed(f"docker stop {key}")
+    assert "starting" in typed(f"docker start {key}  # more")
+    reached(typed.site, key, "Running")
     typed(f"docker stop {key}")
     assert "is deleted" in typed(f"docker rm {key}")
 

@@ -10,6 +10,7 @@ import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from deployments.rules.states import Desired
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.versions import update_cancelled
 from dmsweb.cli.common.completion import deployment_names, deployments_argument
@@ -79,6 +80,17 @@ def _await_end(session: Session, deployment: str, timeout: float, answer: dict[s
     answer |= {name: found[name] for name in ("Outcome", "Unreached") if name in found}
 
 
+def _await_asked_stop(session: Session, deployment: str, timeout: float) -> None:
+    """Wait for a stop that is under way. Docker's `stop` returns at the end, so scripts go on with `rm` or `start`."""
+    try:
+        found = session.deployment(deployment)
+    except Refusal:
+        return  # the verb's own call says what is wrong
+    if found.get("desired") == Desired.STOP and found["status"] not in TERMINAL:
+        session.output.log(f"waiting until {found['name']} has stopped")
+        _await_end(session, found["id"], timeout, {})
+
+
 def _ended_words(answer: dict[str, Any]) -> str:
     """Return what follows the name of a deployment that was stopped."""
     if names := answer.get("Unreached"):
@@ -107,7 +119,7 @@ def _ended_words(answer: dict[str, Any]) -> str:
 )
 @click.option("--dry-run", is_flag=True, help="Only list what would be deleted.")
 @click.option(
-    "--timeout", type=Seconds(0), default=120.0, help="With --stop: seconds to wait; then exit code 3."
+    "--timeout", type=Seconds(0), default=120.0, help="Seconds to wait for its stop; then exit code 3."
 )
 def delete(
     session: Session, deployment: str, stops: bool, volumes: bool, dry_run: bool, timeout: float
@@ -125,7 +137,7 @@ def delete(
     "--volumes", "-v", is_flag=True, expose_value=False, help="Has no effect: unnamed volumes always go."
 )
 @click.option(
-    "--timeout", type=Seconds(0), default=120.0, help="With --force: seconds to wait; then exit code 3."
+    "--timeout", type=Seconds(0), default=120.0, help="Seconds to wait for a stop; then exit code 3."
 )
 def rm(session: Session, deployments: tuple[str, ...], force: bool, timeout: float) -> None:
     """Delete each deployment, also after one was refused. With --json, `Deleted` and `Refused` have the answers."""
@@ -161,6 +173,8 @@ def _delete(
         else:
             session.output.log(f"stopping {name}")
             _await_end(session, key, timeout, stopping)
+    elif not dry_run:
+        _await_asked_stop(session, deployment, timeout)
     answer = session.call(DELETE, payload | ({"DryRun": True} if dry_run else {}))
     verb_form = "would be" if dry_run else "is"
 
@@ -221,6 +235,7 @@ def prune(session: Session, before: str, everything: bool, all_owners: bool, dry
 def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float) -> None:
     """Invoke /dms/node/allocation/restart."""
     deployment, services = meant_with_services(session, words)
+    _await_asked_stop(session, deployment, timeout)
     names = copies_of(session, deployment, services)
     payload: dict[str, Any] = {"ID": deployment}
     if len(names) > 1:
@@ -319,6 +334,7 @@ def start(session: Session, words: tuple[str, ...], wait: bool, timeout: float, 
         deployment, services = meant_with_services(session, words)
     except click.UsageError:
         raise click.UsageError(f"name the deployment to start; {DMS} up starts the site") from None
+    _await_asked_stop(session, deployment, timeout)
     payload = {"ID": deployment, "AllocationNames": copies_of(session, deployment, services)}
     answer = call_agreed(session, "/dms/node/deployment/start", payload, yes=yes)
     name, started = called(session, deployment), ", ".join(one.partition(".")[2] for one in answer["Started"])
