@@ -12,8 +12,9 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason
 from node.machine.rules.gpus import Gpu
-from node.machine.rules.hardware import HardwareFacts
+from node.machine.rules.hardware import HardwareFacts, Usage
 from node.machine.rules.quantities import GIB, show_bytes
+from node.machine.services.hardware import usage_of
 from node.models import Node
 from node.pages.forms import BehaviorForm
 from node.pages.rules.formats import cores, gib
@@ -50,8 +51,7 @@ class OnboardForm(BehaviorForm):
         self.hints = {
             "cpu": f"{NUMBERS.onboard_min_cores} to {cores(self.facts.cpu_centicores)} cores",
             "ram": _range(self.facts.ram_bytes),
-            "disk": f"at least {gib(NUMBERS.onboard_min_disk_bytes)} GiB, at most "
-            f"{NUMBERS.onboard_max_percent} % of what is free where work is stored",
+            "disk": _disk_range(node),
         }
 
     def _initial(self, current: Any) -> dict[str, Any]:
@@ -109,6 +109,13 @@ def _number(value: int) -> str:
 def _most_vram(gpu: Gpu) -> str:
     """Return the part of a GPU's memory that may be offered, in GiB."""
     return _number(gpu.vram_bytes * NUMBERS.onboard_max_percent // 100)
+
+
+def _disk_range(node: Node) -> str:
+    least = f"at least {gib(NUMBERS.onboard_min_disk_bytes)} GiB"
+    usage = usage_of(node)
+    free = f"the {show_bytes(Usage.parse(usage).disk_free_bytes)} that are" if usage else "what is"
+    return f"{least}, at most {NUMBERS.onboard_max_percent} % of {free} free"
 
 
 def _range(total: int) -> str:

@@ -146,7 +146,8 @@ def admin_lines(admin: dict[str, str]) -> list[str]:
         ]
     return [
         *first,
-        f"next: {DMS} onboard offers half of this machine,",
+        "next: log in and choose Set up this site",
+        f"  or: {DMS} onboard offers half of this machine,",
         f"  then {DMS} deploy -f examples/hello.yaml --wait runs something on it",
     ]
 

@@ -162,8 +162,8 @@ def test_who_is_banned_is_told_where_nobody_else_is_known(people):
 def test_the_overview_of_a_site_that_knows_nobody_says_how_to_join(people, monkeypatch):
     monkeypatch.setenv("DMS_P2P", "off")
     page = card(said(people.client("alice").get("/")))
-    assert "./dms join" in page
-    assert "this site uses only HTTPS" in page
+    assert "Invite or join a site" in page
+    assert "this site uses only HTTPS" in said(people.client("alice").get("/peers/"))
 
 
 def test_what_is_drawn_are_the_sites_and_the_links_that_were_measured(people):

@@ -22,6 +22,10 @@ _BEFORE_NODE: Final = "the|this|that|a|no|its|their|another|other|each|every|any
 _SENTENCES: Final = (
     (r"^provisioning$", "starting"),
     (r"^shutting down$", "stopping"),
+    (r"^worker started$", "the machine is online"),
+    (r"^executor docker (can|cannot) be used", r"this machine \1 run containers"),
+    (r"^executor vm (can|cannot) be used", r"this machine \1 run virtual machines"),
+    (r"^executor process (can|cannot) be used", r"this machine \1 run programs without a container"),
     (r"^queued: ", "waiting: "),
     (r"^shutdown (?=because|requested)", "stop "),
     (r"^asking for bids again$", "looking for a machine again"),
