@@ -209,8 +209,6 @@ def release() -> str:
 
     Where a service runs it, the hash of its code follows after a dash. Django must be set up.
     """
-    try:
-        build = f"-{(ROOT / 'build').read_text()}"
-    except FileNotFoundError:
-        build = ""
+    marker = ROOT / "build"  # in a checkout, Python's tools may make a folder of this name
+    build = f"-{marker.read_text()}" if marker.is_file() else ""
     return f"{version()}+{fingerprint()[:DIGITS]}{build}"

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dmsweb.database import schema
 from dmsweb.home import Home
 from tests.support.services import postgres_cluster, postgres_database
 
@@ -102,3 +103,10 @@ except KeyboardInterrupt:
         [sys.executable, "-c", script], cwd=ROOT, env=environment, capture_output=True, text=True
     )
     assert done.stdout.strip() == "[]", done.stderr
+
+
+def test_a_folder_named_build_is_not_the_marker_of_a_release(tmp_path: Path, monkeypatch) -> None:
+    plain = schema.release()
+    monkeypatch.setattr(schema, "ROOT", tmp_path)
+    (tmp_path / "build").mkdir()
+    assert schema.release() == plain
