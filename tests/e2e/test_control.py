@@ -330,7 +330,7 @@ def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
 
         page = window.open("/deployments/new/?mode=text")
         page.locator("#source").fill(json.dumps(tree(0.9)))
-        page.get_by_role("button", name="Plan").click()
+        page.get_by_role("button", name="Show the plan").click()
         expect(page.locator("#plan")).to_contain_text("it could wait in the queue")
         expect(page.locator("#plan")).to_contain_text("0.9 cores")
         expect(page.locator("#plan")).to_contain_text("here.one needs")

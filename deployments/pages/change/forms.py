@@ -8,6 +8,7 @@ from typing import Any
 from django import forms
 from django.http import QueryDict
 
+from deployments.ensemble.limits import shell_words
 from deployments.ensemble.parse import parse
 from deployments.pages.rules.settings import entries_of, settings_in, with_settings
 
@@ -25,6 +26,7 @@ class ServiceForm(forms.Form):
     """The settings of one service. Each field also sends the value with which it began."""
 
     image = _text("Image")
+    command = _text("Command", forms.TextInput({**_LOOK, "class": "form-control mono"}))
     copies = forms.IntegerField(
         label="Copies", min_value=0, required=False, show_hidden_initial=True, widget=forms.NumberInput(_LOOK)
     )
@@ -52,6 +54,13 @@ class ServiceForm(forms.Form):
         self.fields = {name: field for name, field in self.fields.items() if name not in names}
         return self
 
+    def clean_command(self) -> list[str]:
+        """Return the words of the field."""
+        try:
+            return shell_words(self.cleaned_data["command"])
+        except ValueError as fault:
+            raise forms.ValidationError(f"The command cannot be read: {str(fault).lower()}.") from None
+
     def clean_variables(self) -> list[str]:
         """Return the entries of the field."""
         try:
@@ -62,9 +71,9 @@ class ServiceForm(forms.Form):
             ) from None
 
     def clean(self) -> dict[str, Any]:
-        """Refuse a field that was emptied, unless it has the variables."""
+        """Refuse a field that was emptied, unless its value is a list."""
         for name in self.changed_data:
-            if name != "variables" and self.cleaned_data.get(name, 0) in (None, ""):
+            if self.cleaned_data.get(name, 0) in (None, ""):
                 self.add_error(name, "Give a value.")
         return self.cleaned_data
 

@@ -1,8 +1,9 @@
-"""The image, copies, variables and size of each service, read from the text of an ensemble and written back to it."""
+"""The image, command, copies, variables and size of each service, read from an ensemble's text and written to it."""
 
 from __future__ import annotations
 
 import json
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -39,6 +40,7 @@ def settings_in(text: str) -> list[Settings]:
         params = _params(first)[1]
         values = {
             "image": str(params.get("image") or ""),
+            "command": shlex.join(map(_word, params.get("cmd") or ())),
             "copies": str(len(running.get(service, ()))),
             "variables": "\n".join(map(_line, _entries(params.get("environment")))),
         }
@@ -46,10 +48,13 @@ def settings_in(text: str) -> list[Settings]:
             size = copies[0].resources
             values["cores"] = f"{size.cpu_centicores / 100:g}"
             values |= {"ram": show_bytes(size.ram_bytes), "disk": show_bytes(size.disk_bytes)}
+        runs_a_command = first.get("executor") in ("docker", "containerd", "process")
         fixed = {
             "image": "build" in params or "image" not in params,
+            # A browser drops the line breaks of a field with one line.
+            "command": not (runs_a_command and values["command"].isprintable()),
             "copies": "copy_of" in first,
-            "variables": first.get("executor") not in ("docker", "containerd", "process"),
+            "variables": not runs_a_command,
         }
         found.append(Settings(service, values, frozenset(name for name, holds in fixed.items() if holds)))
     return found
@@ -83,6 +88,7 @@ def _members(data: Any, allocation: dict[str, Any], changed: Mapping[str, Any]) 
     inside = _params(allocation)[0]
     for name, path in {
         "image": (*inside, "image"),
+        "command": (*inside, "cmd"),
         "variables": (*inside, "environment"),
         "copies": ("replicas",),
     }.items():
@@ -115,11 +121,12 @@ def _params(allocation: dict[str, Any]) -> tuple[Path, dict[str, Any]]:
 
 def _entries(environment: Any) -> list[str]:
     if isinstance(environment, dict):
-        return [
-            f"{key}={value if isinstance(value, str) else json.dumps(value)}"
-            for key, value in environment.items()
-        ]
+        return [f"{key}={_word(value)}" for key, value in environment.items()]
     return [str(one) for one in environment or ()]
+
+
+def _word(value: object) -> str:
+    return value if isinstance(value, str) else json.dumps(value)
 
 
 def _line(entry: str) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import shlex
 from dataclasses import replace
 
 import pytest
@@ -53,6 +54,13 @@ def test_only_the_lines_of_changed_values_change() -> None:
     assert "# more to come" in edited
 
 
+def test_a_command_of_several_lines_is_changed_only_in_the_text() -> None:
+    edited = with_settings(TEXT, {"web": {"command": ["sh", "-c", "a\nb"]}, "db": {"command": ["sleep", 5]}})
+    web, db = settings_in(edited)
+    assert "command" in web.fixed
+    assert ("command" in db.fixed, db.values["command"]) == (False, "sleep 5")
+
+
 def test_a_service_gets_a_size_of_its_own_where_it_shared_one() -> None:
     edited = with_settings(TEXT, {"web": {"ram": "1 GiB"}})
     sizes = {name: one.resources.ram_bytes for name, one in parse(edited).required().allocations.items()}
@@ -82,13 +90,21 @@ def test_the_form_reads_back_what_it_has_written_and_nothing_else_changes(seed: 
     for text in texts():
         for one in settings_in(text)[:2]:
             entries = [f"V{n}={''.join(chance.choices(pieces, k=4))}" for n in range(chance.randrange(3))]
-            values = {"image": "other:2", "variables": entries, "cores": 0.75, "disk": "3 GiB"}
+            words = ["run", "".join(chance.choices(pieces, k=4))]
+            values = {
+                "image": "other:2",
+                "command": words,
+                "variables": entries,
+                "cores": 0.75,
+                "disk": "3 GiB",
+            }
             edited = with_settings(
                 text, {one.service: {k: v for k, v in values.items() if k not in one.fixed}}
             )
             again = next(found for found in settings_in(edited) if found.service == one.service)
             assert (again.values["cores"], again.values["ram"]) == ("0.75", one.values["ram"])
             assert "variables" in one.fixed or entries_of(again.values["variables"]) == entries
+            assert "command" in one.fixed or shlex.split(again.values["command"]) == words
             before, after = parse(text).required(), parse(edited).required()
             others = [name for name, spec in before.allocations.items() if spec.service != one.service]
             assert [after.allocations[name] for name in others] == [
