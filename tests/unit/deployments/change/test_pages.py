@@ -59,10 +59,17 @@ def test_a_review_changes_nothing_and_has_the_changes_of_form_and_text(scene: Sc
         assert "&lt;b&gt;both&lt;/b&gt;" in pages.get(path)
 
 
+def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: Pages) -> None:
+    shown = pages.post("change/", source=scene.row.source, base=1, **field("command", "", "sh -c 'a > b'"))
+    web = parse(shown.context["draft"].text).required().allocations["web"]
+    assert list(web.execution.params["cmd"]) == ["sh", "-c", "a > b"]
+
+
 @pytest.mark.parametrize(
     ("changed", "said"),
     [
         (field("variables", "", "A=1\nno value"), "is no variable"),
+        (field("command", "", "echo 'open"), "The command cannot be read: no closing quotation."),
         (field("image", "web:1", ""), "Give a value."),
         (field("copies", "1", "-1"), "greater than or equal to 0"),
         (field("ram", "256 MiB", "plenty"), "plenty"),
