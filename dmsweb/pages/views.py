@@ -9,7 +9,7 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
-from deployments.models import Deployment
+from deployments.models import Deployment, LendingPause
 from deployments.pages.listing import deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.rules import states
@@ -24,6 +24,7 @@ from node.workers.selectors import node_state
 
 SHOWN = 8
 ONBOARD = "/dms/node/onboarding/onboard"
+LENDING = "/dms/node/onboarding/lending/status"
 JOIN = "/dms/node/peers/join"
 
 
@@ -59,6 +60,7 @@ def overview(request: HttpRequest) -> HttpResponse:
         "events": recent[:SHOWN],
         "join_requests": requests_for(identity)[:SHOWN],
         "network": summary(identity),
+        "lending_paused": invocation.may(identity, LENDING) and LendingPause.objects.exists(),
         "may_join": invocation.may(identity, JOIN),
         "may_onboard": may_onboard,
         "may_offer": may_onboard and not meters,

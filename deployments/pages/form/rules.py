@@ -22,12 +22,12 @@ class Fit(Enum):
     """Whether work finds room, as a word, a colour and an icon."""
 
     NOW = ("Fits now", "green", "circle-check")
-    WAITS = ("Busy, would wait", "orange", "clock")
+    WAITS = ("Would wait", "orange", "clock")
     NOWHERE = ("Fits no machine", "red", "ban")
     NOT_THERE = ("Does not fit", "grey", "ban")
     OVER_QUOTA = ("Over your quota", "red", "ban")
     ASKING = ("Asking other sites", "grey", "circle-dashed")
-    UNKNOWN = ("“Plan” tells whether it fits", "grey", "circle-dashed")
+    UNKNOWN = ("The plan tells whether it fits", "grey", "circle-dashed")
     SILENT = ("No answer", "grey", "circle-dashed")
     WRONG = ("Not ready to deploy", "red", "alert-circle")
 

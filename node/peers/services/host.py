@@ -92,10 +92,16 @@ def host_await() -> None:
     if not settings.DMS_HOME.network_later.exists():
         return
     host_need()
-    # Count from the demand, so that a host which has failed does not make every later call wait.
-    until = settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s
-    while time.time() < until and not host_up():
+    while _needed_lately() and not host_up():
         pause(LOOK_S)
+
+
+def _needed_lately() -> bool:
+    """Say whether the host may still be starting. Counted from the demand, so that one which has failed is not."""
+    try:
+        return bool(time.time() < settings.DMS_HOME.network_needed.stat().st_mtime + NUMBERS.p2p_start_s)
+    except FileNotFoundError:
+        return False
 
 
 def state() -> dict[str, Any]:
@@ -106,6 +112,8 @@ def state() -> dict[str, Any]:
         detail = "the libp2p host starts when this site knows another one"
         return {"state": NetworkHost.State.DOWN, "detail": detail, "addresses": []}
     row = NetworkHost.objects.filter(pk=NetworkHost.ONE).first()
+    if row is None and _needed_lately():
+        return {"state": NetworkHost.State.DOWN, "detail": "the libp2p host is starting", "addresses": []}
     if row is None:
         detail = (
             f"no libp2p host has run here: {WITHOUT}; {DMS} doctor says whether its packages are installed"

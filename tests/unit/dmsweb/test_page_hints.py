@@ -27,6 +27,7 @@ def anything(path: str, deployment: str) -> bool:
         ("shut it down first: ./dms shutdown 0123abcd", 'stop it first: <a href="/deployments/0123abcd/">Stop</a>'),
         ("./dms start 0123abcd here.main starts it", '<a href="/deployments/0123abcd/">Start</a> starts it'),
         ("delete volumes (./dms volume list), or ask", 'delete volumes (<a href="/volumes/">Volumes</a>), or ask'),
+        ("ask bob to run: ./dms allow host_paths /srv", "ask bob to allow it on the page Machines"),
         ("`./dms user list` shows the accounts", '<a href="/people/">People</a> shows the accounts'),
         ("set it: dms secret set KEY.", 'set it: <a href="/secrets/">Secrets</a>.'),
         ("ask for a new one: ./dms invite at that site", "ask for a new one: the page Sites at that site"),

@@ -59,6 +59,7 @@ def test_the_owner_pauses_stops_and_resumes(people, guest):
     for _ in range(2):
         page = browser.post("/lending/", {"pause": "1"}, follow=True).content.decode()
     assert "alice paused lending" in page
+    assert "Lending is paused" in browser.get("/").content.decode()
     assert LendingPause.objects.count() == 1
     assert not guest.job.stopping
     browser.post("/lending/", {"stop": guest.key})

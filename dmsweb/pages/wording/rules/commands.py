@@ -82,6 +82,7 @@ _OPTIONS: Final = (
     (re.compile(r"(?<=queue) \(--queue\)"), ""),
     (re.compile(r"\(--queue\)"), "in the queue"),
     (re.compile(r" \(--deadline\)"), ""),
+    (re.compile(r"to run: (?=(?:\./)?dms allow\b)"), "to allow it on "),
     (re.compile(r"; --cpu, --ram and --disk set other amounts"), ", or other amounts"),
 )
 # A command ends where the sentence goes on.
@@ -94,7 +95,7 @@ _COMMAND: Final = re.compile(
     rf"(`)?(?<![\w/.-])(?:\./)?dms((?: (?!(?:{_GOES_ON})(?!\.?[\w-])){_WORD})+)(?(1)`)"
 )
 _ID: Final = re.compile(r"[0-9a-f]{8,64}")
-_ELSEWHERE_BEFORE: Final = re.compile(r"(?:\bthere|(?:^|, )at [^:]+): $")
+_ELSEWHERE_BEFORE: Final = re.compile(r"(?:\bthere|(?:^|, )at [^:]+): $|to allow it on $")
 # The hint says that no page can do this, for example because a person has to unlock a key.
 _BY_HAND_BEFORE: Final = "on the machine itself: "
 _ELSEWHERE_AFTER: Final = re.compile(r" (?:there|at th(?:at|e other) site)\b")

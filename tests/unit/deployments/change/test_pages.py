@@ -9,6 +9,7 @@ import pytest
 from django.test import Client
 from django.utils import timezone
 
+from deployments.ensemble import parse
 from dmsweb.accounts.models import User
 from node.models import Node, Peer, Volume
 from tests.unit.deployments import world
@@ -69,7 +70,7 @@ def test_the_command_of_the_form_becomes_words_of_the_text(scene: Scene, pages: 
     ("changed", "said"),
     [
         (field("variables", "", "A=1\nno value"), "is no variable"),
-        (field("command", "", "echo 'open"), "The command cannot be read: no closing quotation."),
+        (field("command", "", "echo \\"), "The command cannot be read: no escaped character."),
         (field("image", "web:1", ""), "Give a value."),
         (field("copies", "1", "-1"), "greater than or equal to 0"),
         (field("ram", "256 MiB", "plenty"), "plenty"),
