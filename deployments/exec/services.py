@@ -178,10 +178,12 @@ def exec_end(
         if not changed:
             return False
         duration_s = (now - (session.opened_at or session.created_at)).total_seconds()
+        # Leaving is an ordinary end of a terminal, but it cuts a transfer or a piped command short.
+        ordinary = exit_code is not None or (reason == "closed" and session.tty)
         audit(
             actor=session.owner.did,
             path=EXEC,
-            outcome=AuditEntry.Outcome.ALLOWED if exit_code is not None else AuditEntry.Outcome.FAILED,
+            outcome=AuditEntry.Outcome.ALLOWED if ordinary else AuditEntry.Outcome.FAILED,
             reason=f"{ENDED}{ending(exit_code, reason, duration_s)}",
             source=session.source,
             remote_addr=session.remote_addr,

@@ -1,7 +1,8 @@
 """Entries of the audit log as sentences: "bob stopped web-and-client", with links to what they name.
 
 `PHRASES` has what each behavior does. `{Member}` stands for a member of the request, and `{Member:kind}` for something
-that has a page. `[...]` is left out when a member inside is empty.
+that has a page. `{Member:service}` is an allocation's name without its node.
+`[...]` is left out when a member inside is empty.
 """
 
 from __future__ import annotations
@@ -54,29 +55,29 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/deployment/commit": "reserve resources for [{Name}|{EnsembleID:deployment}]",
     "/dms/deployment/part": "change its work for {EnsembleID:deployment}",
     "/dms/deployment/revert": "end the work for {EnsembleID:deployment}",
-    "/dms/ensemble/{id}/allocation/exec": "open a terminal in {AllocName} of {id:deployment}",
-    "/dms/ensemble/{id}/allocation/open": "connect to {AllocName} of {id:deployment}",
-    "/dms/ensemble/{id}/allocation/restart": "restart {AllocName} of {id:deployment}",
-    "/dms/ensemble/{id}/allocation/shutdown": "stop {AllocName} of {id:deployment}",
-    "/dms/ensemble/{id}/allocation/start": "start {AllocName} of {id:deployment}",
-    "/dms/ensemble/{id}/secrets": "fetch the secrets of {AllocName} of {id:deployment}",
+    "/dms/ensemble/{id}/allocation/exec": "open a terminal in {AllocName:service} of {id:deployment}",
+    "/dms/ensemble/{id}/allocation/open": "connect to {AllocName:service} of {id:deployment}",
+    "/dms/ensemble/{id}/allocation/restart": "restart {AllocName:service} of {id:deployment}",
+    "/dms/ensemble/{id}/allocation/shutdown": "stop {AllocName:service} of {id:deployment}",
+    "/dms/ensemble/{id}/allocation/start": "start {AllocName:service} of {id:deployment}",
+    "/dms/ensemble/{id}/secrets": "fetch the secrets of {AllocName:service} of {id:deployment}",
     "/dms/me/email": "change an e-mail address",
     "/dms/me/password": "change the password",
     "/dms/me/provider": "change the connection to the identity provider",
     "/dms/me/provider/groups": "get the role and teams of the identity provider",
     "/dms/me/provider/logout": "log out at the identity provider",
     "/dms/me/second-factor": "change a second factor",
-    "/dms/node/allocation/exec": "open a terminal in [{AllocationName} of ]{EnsembleID:deployment}",
-    "/dms/node/allocation/inbox/start": "start {AllocName}",
-    "/dms/node/allocation/restart": "restart [{AllocationName} of ]{ID:deployment}",
-    "/dms/node/allocation/stop": "stop [{AllocationName} of ]{ID:deployment}",
+    "/dms/node/allocation/exec": "open a terminal in [{AllocationName:service} of ]{EnsembleID:deployment}",
+    "/dms/node/allocation/inbox/start": "start {AllocName:service}",
+    "/dms/node/allocation/restart": "restart [{AllocationName:service} of ]{ID:deployment}",
+    "/dms/node/allocation/stop": "stop [{AllocationName:service} of ]{ID:deployment}",
     "/dms/node/benchmark": "measure [{Node:node}|the machine]",
     "/dms/node/capability/set": "change the name, price or place of [{Node:node}|the machine]",
     "/dms/node/container/start": "start the container [{Name:deployment}|{Image}]",
     "/dms/node/container/stop": "stop the container {ExecutionID}",
     "/dms/node/deployment/delete": "delete {ID:deployment}",
     "/dms/node/deployment/new": "deploy [{Name:deployment}|something]",
-    "/dms/node/deployment/open": "connect to [{AllocationName} of ]{EnsembleID:deployment}",
+    "/dms/node/deployment/open": "connect to [{AllocationName:service} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/open/token/new": "create a token for [port {Port} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/open/token/revoke": "revoke a service token of {EnsembleID:deployment}",
     "/dms/node/deployment/price/limit": "choose above which price to be asked",
@@ -197,7 +198,9 @@ PAST: Final = {
     "withdraw": "withdrew",
 }
 OTHER: Final = "call {path}"
-SESSION: Final = "worked in [the volume {Volume}|{AllocationName} of {EnsembleID:deployment}][: {Command}]"
+SESSION: Final = (
+    "worked in [the volume {Volume}|{AllocationName:service} of {EnsembleID:deployment}][: {Command}]"
+)
 _OPTION: Final = re.compile(r"\[([^\[\]|]*)(?:\|([^\[\]]*))?\]")
 _MEMBER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
 
@@ -256,7 +259,10 @@ def _parts(text: str, values: Mapping[str, Any], find: Find) -> Iterator[Part]:
     for found in _MEMBER.finditer(text):
         yield Part(text[at : found.start()])
         value = _text(values.get(found[1])) or "(unnamed)"
-        yield find(found[2], value) if found[2] else Part(value)
+        if found[2] == "service":
+            yield Part(value.partition(".")[2] or value)
+        else:
+            yield find(found[2], value) if found[2] else Part(value)
         at = found.end()
     yield Part(text[at:])
 

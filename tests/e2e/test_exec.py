@@ -205,7 +205,8 @@ def test_closing_the_socket_ends_what_runs_inside(site: Site, name: str, places:
         wait_for(lambda: inside(name, deployment, "sleep 7001"), what="the sleep")
     wait_for(lambda: not inside(name, deployment, "sleep 7001"), what="the end of the sleep")
     wait_for(
-        lambda: any("closed" in entry["reason"] for entry in audited(site, "failed")), what="the audit entry"
+        lambda: any("closed" in entry["reason"] for entry in audited(site, "allowed")),
+        what="the audit entry",
     )
 
 

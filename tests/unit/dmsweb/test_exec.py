@@ -267,7 +267,7 @@ async def test_bytes_go_both_ways_and_the_end_is_written_down(people, session, s
         assert (ended.actor, ended.outcome, ended.source) == (people.identity("bob").did, "allowed", "cli")
         assert ended.reason.startswith("ended: exit code 3 after ")
         (said,) = told([ended])
-        where = f"here.hello of {session.allocation.deployment.name}"
+        where = f"hello of {session.allocation.deployment.name}"
         assert "".join(part.text for part in said).startswith(f"worked in {where}: sh")
         assert [part.url for part in said if part.url] == [
             f"/deployments/{session.allocation.deployment_id}/"
@@ -311,14 +311,15 @@ async def test_no_more_is_sent_than_a_browser_has_shown(session):
     await opened.disconnect()
 
 
-async def test_leaving_ends_the_command(session):
-    opened, played = await session.begin()
+@pytest.mark.parametrize(("tty", "outcome"), [(True, "allowed"), (False, "failed")])
+async def test_leaving_ends_the_command_and_is_no_failure_of_a_terminal(session, tty, outcome):
+    opened, played = await session.begin(TTY=tty)
     await opened.disconnect()
     assert played.closed.is_set()
     row = await sync_to_async(ExecSession.objects.get)()
     assert (row.exit_code, row.reason, row.ended_at is None) == (None, "closed", False)
-    entry = await AuditEntry.objects.filter(path=EXEC, outcome="failed").aget()
-    assert "no exit code, closed" in entry.reason
+    entry = await AuditEntry.objects.filter(path=EXEC, reason__contains="no exit code, closed").aget()
+    assert entry.outcome == outcome
 
 
 async def test_leaving_while_it_is_being_begun_ends_it_too(people, session, source, monkeypatch):
