@@ -63,5 +63,5 @@ def demand(request: HttpRequest, *paths: str) -> None:
     for path in paths:
         if not invocation.may(identity_of(request), path):
             raise PermissionDenied(
-                f"This needs the capability {path}. Ask an administrator of this node for it."
+                f"This needs the capability {path}. Ask an administrator of this site for it."
             )

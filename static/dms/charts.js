@@ -52,33 +52,38 @@ async function draw(box) {
   if (answer.at.length < 2) return;
   if (!(await window.dmsDrawer())) return window.dmsUndrawn(box);
   const known = charts.get(box);
-  if (known) {
+  if (known?.names.length === answer.series.length) {
     known.plot.setData(columns);
     showLatest(known.plot);
   } else {
+    known?.plot.destroy(); // a GPU has come or gone, and uPlot needs a column for each of its lines
     const names = answer.series.map((line) => line.name);
     names.unit = unit;
     names.gap = gap;
     names.days = (answer.at.at(-1) - answer.at[0]) / 86400;
-    const plot = new window.uPlot(options(box, names), columns, box);
-    charts.set(box, { names, plot });
-    showLatest(plot);
-    requestAnimationFrame(() => showLatest(plot)); // uPlot empties the legend once more when it first paints
-    plot.over.addEventListener("mouseleave", () => showLatest(plot));
+    charts.set(box, { names, plot: plotted(box, names, columns) });
   }
+}
+
+function plotted(box, names, columns) {
+  const plot = new window.uPlot(options(box, names), columns, box);
+  showLatest(plot);
+  plot.over.addEventListener("mouseleave", () => showLatest(plot));
+  return plot;
 }
 
 // Without a pointer over the chart, the legend shows the newest sample.
 function showLatest(plot) {
-  plot.setLegend({ idx: plot.data[0].length - 1 }, false);
+  const show = () => plot.setLegend({ idx: plot.data[0].length - 1 }, false);
+  show();
+  requestAnimationFrame(show); // uPlot empties the legend once more when it paints
 }
 
 function redraw() {
   for (const [box, chart] of charts) {
     const data = chart.plot.data;
     chart.plot.destroy();
-    chart.plot = new window.uPlot(options(box, chart.names), data, box);
-    showLatest(chart.plot);
+    chart.plot = plotted(box, chart.names, data);
   }
 }
 
@@ -89,5 +94,8 @@ document.addEventListener("dms:theme", redraw);
 let resizing = 0;
 window.addEventListener("resize", () => {
   clearTimeout(resizing);
-  resizing = setTimeout(() => charts.forEach((chart, box) => chart.plot.setSize({ width: box.clientWidth, height: 200 })), 100);
+  resizing = setTimeout(() => charts.forEach(({ plot }, box) => {
+    plot.setSize({ width: box.clientWidth, height: 200 });
+    showLatest(plot);
+  }), 100);
 });
