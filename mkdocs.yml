@@ -2,6 +2,7 @@
 site_name: dmsweb
 strict: true
 hooks: [deploy/manual.py]
+extra_css: [site.css]
 exclude_docs: "*.dot"
 theme:
   name: readthedocs
