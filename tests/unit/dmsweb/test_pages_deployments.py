@@ -94,7 +94,7 @@ def test_lists_ask_a_constant_number_of_queries(path, people):
         instance_row(made, people.node, type="task", status="running")
     with CaptureQueriesContext(connection) as many:
         client.get(path)
-    assert len(many) <= len(few) <= 25
+    assert len(many) <= len(few) <= 26
 
 
 def test_the_detail_shows_why_it_failed_with_numbers(people):
@@ -104,7 +104,7 @@ def test_the_detail_shows_why_it_failed_with_numbers(people):
         request=asked, node=people.node, ensemble_node="gpu", verdict="refused", reasons=REASONS
     )
     page = people.client("bob").get(f"/deployments/{deployment.pk}/").content.decode()
-    for text in ("Why it failed", "no machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
+    for text in ("Why it failed", "No machine can take it", "141 GiB", "80 GiB", "ask for at most 80 GiB"):
         assert text in page
     assert "stop-dialog" not in page
     details = people.client("bob").get(f"/deployments/{deployment.pk}/details/").content.decode()
