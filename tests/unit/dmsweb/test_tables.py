@@ -30,6 +30,14 @@ else:
     migrate_if_needed(lambda text: None)
 
 
+def lasting(key):
+    # On PostgreSQL a renamed table keeps the names that were made from its former one.
+    if key.startswith(("deployments_share_", "deployments_part_")):
+        return ""
+    # SQLite numbers those without a name in any order.
+    return re.sub(r"\\d+", "", key) if key.startswith(("fk_", "__unnamed")) else key
+
+
 def table(cursor, name, look):
     columns = {
         # Django's own tables have 32 or 64 bits for a number, by the way they were made.
@@ -37,9 +45,7 @@ def table(cursor, name, look):
         for c in look.get_table_description(cursor, name)
     }
     constraints = [
-        # SQLite numbers those without a name in any order.
-        [re.sub(r"\\d+", "", key) if key.startswith(("fk_", "__unnamed")) else key, *map(kept.get, KEPT)]
-        for key, kept in look.get_constraints(cursor, name).items()
+        [lasting(key), *map(kept.get, KEPT)] for key, kept in look.get_constraints(cursor, name).items()
     ]
     return {"columns": columns, "constraints": sorted(constraints, key=json.dumps)}
 
