@@ -235,6 +235,18 @@ def test_a_way_back_that_fails_leaves_what_works_and_says_so() -> None:
     assert shop.running() == "web-1:3 web-2:3 web-3:3"
 
 
+def test_a_way_back_that_fails_keeps_the_service_that_only_the_remaining_version_has() -> None:
+    shop = Shop(web=copies(1))
+    shop.apply(web=copies(2, parallelism=0), cache=service())
+    shop.up("web-1", "web-2", "cache")
+    shop.ends("web-3")
+    shop.ends("web-3")
+    assert (shop.running(), shop.state) == ("cache:2 web-1:2 web-2:2", "undone")
+    shop.apply(web=copies(3, parallelism=0))
+    shop.up("web-1", "web-2", "web-3")
+    assert shop.running() == "web-1:3 web-2:3 web-3:3"
+
+
 def test_a_canary_waits_for_promote() -> None:
     shop = Shop(web=copies(1))
     shop.apply(canary=1, web=copies(2))
