@@ -104,8 +104,20 @@ def conclude(facts: Facts, now: datetime) -> Iterator[Action]:
         yield Conclude(update.reason, GOING_BACK[update.state])
     elif update.canary:
         yield Pause("its canaries are up", UpdateState.PAUSED)
+    elif failed := _left_at_origin(facts):
+        why = f"nothing is left to move: {wording.unfit(failed)}"
+        yield GoBack(why, UpdateState.UNDOING)
+        yield Conclude(why, UpdateState.UNDONE)
     else:
         yield Conclude("", UpdateState.DONE)
+
+
+def _left_at_origin(facts: Facts) -> Instance | None:
+    """Return an instance that has failed before its turn, if a move has brought nothing to another machine."""
+    if (move := facts.move) is None or facts.on_trial:
+        return None
+    there = (one for one in facts.current.values() if one.node in move.origins)
+    return next((one for one in there if one.status is AllocationStatus.FAILED), None)
 
 
 def abandon(facts: Facts, now: datetime) -> Iterator[Action]:

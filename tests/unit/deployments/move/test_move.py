@@ -134,6 +134,15 @@ def test_a_failed_copy_leaves_the_deployment_where_it_was(here: Node, stopped: b
     assert state(row) == ("Running", "undone") and "the disk is full" in row.updates.get().reason
 
 
+def test_a_move_whose_work_has_failed_meanwhile_is_not_called_done(here: Node) -> None:
+    row, _ = running(here, tree(db=service(**DATA))), another()
+    move(row)
+    world.ended(row.allocations.get(), "exit_code", 1)
+    played(row)
+    assert state(row) == ("Failed", "undone") and volumes() == {here}
+    assert row.updates.get().reason.startswith("nothing is left to move: here.db failed")
+
+
 def test_what_was_written_at_the_target_comes_back_with_a_move_that_fails(here: Node) -> None:
     row, there = shop(here), another()
     move(row)

@@ -87,6 +87,8 @@ def an_update_is_done_when_its_version_works(step: Step) -> None:
         assert not any(facts.outdated(one) for one in facts.primaries.active), "the former version still runs"
         for one in step.plan.facts.primaries.on_trial:
             now = facts.current[one.name]
+            if not one.current and not step.plan.facts.current[one.name].active and step.plan.facts.move:
+                continue  # a move leaves alone what has ended before its turn
             assert now.up or _lenient(step.plan.facts, one.name), f"{now.key} is not up"
 
 
@@ -94,7 +96,9 @@ def _replaced(step: Step) -> list[Instance]:
     """Return the instances that serve, and that an update stops for their successors."""
     facts = wanted_by(step)
     stopped = (one for one in stopped_by(step) if one.current and not has_cause(step, one))
-    return [one for one in stopped if facts.update and one.name in facts.version]
+    # Once going back has failed, only what is up is kept.
+    kept = (one for one in stopped if one.up or step.plan.expected.update or not _back(facts))
+    return [one for one in kept if facts.update and one.name in facts.version]
 
 
 def _told_to_run(step: Step) -> list[Instance]:
