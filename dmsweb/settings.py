@@ -298,6 +298,8 @@ CELERY_DB_REUSE_MAX = None if "postgresql" in DATABASES["default"]["ENGINE"] els
 
 # Whether images for other sites are also pulled with the operator's registry logins (`docker login`).
 REGISTRY_LOGIN_FOR_PEERS = env_bool("DMS_REGISTRY_LOGIN_FOR_PEERS", False)
+# Registries without a public address from which the engine pulls for other sites, as image names write them.
+GUEST_REGISTRIES = env_list("DMS_GUEST_REGISTRIES")
 
 LANGUAGE_CODE = "en"
 USE_I18N = False

@@ -41,6 +41,8 @@ PATIENT = {
     "DMS_EDGE_WINDOW_S": "15",
     "DMS_EDGE_TIMEOUT_S": "15",
 }
+# Tests start a registry on the loopback of a site, and other sites name it.
+OWN_REGISTRY = {"DMS_GUEST_REGISTRIES": "127.0.0.1:5000"}
 
 
 @dataclass
@@ -76,7 +78,7 @@ class Bed:
 
     def run(self, *args: str, timeout_s: float = UP_TIMEOUT_S) -> subprocess.CompletedProcess[str]:
         """Run `./dms testbed ARGS --json`, whatever comes of it."""
-        environment = {**PATIENT, **os.environ, "DMS_TESTBED": str(self.folder)}
+        environment = {**PATIENT, **OWN_REGISTRY, **os.environ, "DMS_TESTBED": str(self.folder)}
         return forked.run(("testbed", *args, "--json"), environment, timeout_s=timeout_s)
 
     def cli(self, *args: str) -> Any:

@@ -20,7 +20,7 @@ _BACKTICK: Final = re.compile(r"^#[ \t]{0,20}escape[ \t]{0,20}=[ \t]{0,20}`", re
 def registry_of(image: str) -> str:
     """Return the registry of an image: the part before the first slash if it is a host, else Docker's own."""
     first, slash, _ = image.partition("/")
-    is_host = bool(slash) and ("." in first or ":" in first or first == "localhost")
+    is_host = bool(slash) and ("." in first or ":" in first or first == "localhost" or first != first.lower())
     return HUB if not is_host or first in _HUBS else first
 
 

@@ -81,6 +81,10 @@ GROUPS: dict[str, list[Variable]] = {
     "Workloads": [
         V("DOCKER_HOST", "the [container engine](container-engines.md)", "`/var/run/docker.sock`"),
         V("DMS_REGISTRY_LOGIN_FOR_PEERS", "`1`: work of other sites may use your `docker login`", "off"),
+        V(
+            "DMS_GUEST_REGISTRIES",
+            "[private registries](container-engines.md#images-and-registries) for other sites",
+        ),
         V("DMS_DOWNLOAD_HOSTS", "private hosts for [downloads](files.md#from-the-web), separated by commas"),
         V("DMS_DOCKER_SUBNETS", "the range for [networks](container-networks.md)", "`10.213.0.0/16`"),
         V("DMS_PORTS_BIND", "the address on which [public ports](machine.md#ports) listen", "all"),

@@ -106,6 +106,10 @@ def test_compose_files_name_secrets_of_the_site() -> None:
 )
 def test_an_image_names_the_registry_of_its_login(image: str, host: str, name: str) -> None:
     assert (registry_of(image), login_name(host), host_in(name)) == (host, name, host)
+
+
+def test_a_first_word_with_a_capital_is_a_registry_as_it_is_for_the_engine() -> None:
+    assert registry_of("Printer/tool") == "Printer"
     assert host_in("API_KEY") == ""
 
 

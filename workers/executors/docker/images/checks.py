@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NoReturn
 
+from django.conf import settings
 from docker.errors import NotFound
 from docker.utils import parse_repository_tag
 
@@ -19,6 +20,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import marks, records
 from workers.executors.docker.images.access import EVERYBODY, Denial, Private, denial, is_built
 from workers.executors.docker.images.exchange import asked
+from workers.executors.docker.images.guests import demand_open_registry
 from workers.executors.docker.images.logins import NOBODY, Login, operators, own
 from workers.executors.docker.images.platforms import EMULATORS, chosen, inspected, misfit, platform_of
 from workers.executors.docker.images.pull import pull
@@ -33,7 +35,7 @@ def ready(engine: Engine, request: ExecutionRequest, private: Private) -> dict[s
     * `pull_policy` says when to ask the registry: `always`, `never`, or by default only for a missing image.
     * When a registry gave an image only to a login, each further owner must pull it once with their own login.
     * People of this site use the login of the machine's operator (`docker login`). Workloads of other sites bring
-      their own.
+      their own, and get images only from public registries and those that the operator has named.
     """
     image, policy = str(request.params.get("image") or ""), str(request.params.get("pull_policy") or "")
     found = look(engine, image, chosen(engine, request.params))
@@ -91,6 +93,8 @@ def _asked_for(denied: Denial, engine: Engine, request: ExecutionRequest, privat
 def _pulled(engine: Engine, request: ExecutionRequest, private: Private) -> dict[str, Any]:
     """Pull the image with the login that applies to its owner, and record who may use it."""
     image, login = str(request.params["image"]), _login(request)
+    if request.of_other_site:
+        demand_open_registry(image, settings.GUEST_REGISTRIES)
     request.progress("image 0 %")
     # Docker pulls a digest that it already knows without asking the registry.
     if "@" in image and TAGS not in engine.traits.cannot:

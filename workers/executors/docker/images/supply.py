@@ -79,6 +79,7 @@ class Images:
                 )
             except ExecutorError as error:
                 if error.cause not in (
+                    Cause.CONFINEMENT,
                     Cause.IMAGE_MISSING,
                     Cause.IMAGE_UNAUTHORIZED,
                     Cause.REGISTRY_UNREACHABLE,
