@@ -23,6 +23,7 @@ class WithData(Network):
         self._numbers = itertools.count()
         self._beside: set[str] = set()  # the instances that a move has started beside those that they replace
         self._afresh: set[int] = set()  # the rounds that may have left the volume behind
+        self._taken_to: set[Node] = set()  # their machines, which `db` may reach only in a later round
 
     @property
     def shop(self) -> Orchestrated:
@@ -40,9 +41,10 @@ class WithData(Network):
         if instance.name == "db":
             node, volume = self.nodes[instance.machine.id], self.shop.volume
             there = volume.copies.get(node, frozenset())
-            if there != self._written and instance.round not in self._afresh:
+            if there != self._written and node not in self._taken_to:
                 self.missed.append(instance.key)
-            self._afresh.discard(instance.round)
+            self._afresh = {number for number in self._afresh if number > instance.round}
+            self._taken_to.clear()
             volume.home = node
             self._written = volume.copies[node] = there | {next(self._numbers)}
 
@@ -57,6 +59,8 @@ class WithData(Network):
             self._beside.update(*(action.keys for action in plan.actions if isinstance(action, RunBeside)))
         called = (one for action in plan.actions if isinstance(action, CallUp) for one in action.instances)
         self._afresh |= {one.round for one in called if one.name == "db"}
+        taken = (one for one in plan.expected.primaries.instances if one.round in self._afresh)
+        self._taken_to |= {self.nodes[one.machine.id] for one in taken if one.node == self.shop.volume.node}
 
     def _clash(self, starting: Deployment, new: Instance, other: Deployment, one: Instance) -> bool:
         if new.name == one.name and max(one, new, key=lambda each: each.round).key in self._beside:
@@ -72,7 +76,9 @@ class WithData(Network):
         if facts.update is None and facts.running_at and facts.version["db"].redeploy:
             self._afresh.add(facts.round)
             return None
-        return shop.volume.home
+        # As in `deployments.volume.places`, a volume that is about to begin holds its ensemble node, too.
+        coming = (one for one in facts.primaries.active if one.name == "db")
+        return shop.volume.home or next((self.nodes[one.machine.id] for one in coming), None)
 
     def _admits(self, deployment: Deployment, node: Node) -> bool:
         update = deployment.rows.update

@@ -22,7 +22,8 @@ def only_what_has_lost_its_place_is_taken_over(step: Step) -> None:
     for action in (one for one in step.plan.actions if isinstance(one, CallUp)):
         there = [one for one in step.plan.expected.instances if one.node == action.instances[0].node]
         lost = any(one.cause == Cause.NODE_LOST for one in there if not one.spare)
-        assert lost or (facts.update is None and facts.bidding is not None), str(action)
+        over = facts.update is None or step.plan.expected.update is None  # it may end in this step
+        assert lost or (over and facts.bidding is not None), str(action)
         assert all(facts.version[one.name].hash == one.hash for one in action.instances) or facts.update
 
 
