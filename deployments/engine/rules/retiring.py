@@ -161,7 +161,7 @@ def dropped(facts: Facts, now: datetime) -> Iterator[Action]:
     gone = [one for one in facts.current.values() if one.name not in facts.version]
     if not gone:
         return
-    # What an update could not take back may still need them.
+    # The instances that an update could not take back may still need them.
     over = not facts.pausing and facts.held_back.isdisjoint(facts.version) and turns.through(facts, now)
     if going := tuple(one for one in gone if over or one.retired):
         yield Drop("the version does not have it", going)
