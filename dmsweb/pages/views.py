@@ -9,6 +9,7 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
+from deployments.lending.behaviors import STATUS as LENDING
 from deployments.models import Deployment, LendingPause
 from deployments.pages.listing import deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
@@ -24,7 +25,6 @@ from node.workers.selectors import node_state
 
 SHOWN = 8
 ONBOARD = "/dms/node/onboarding/onboard"
-LENDING = "/dms/node/onboarding/lending/status"
 JOIN = "/dms/node/peers/join"
 
 
