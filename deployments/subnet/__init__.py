@@ -1,0 +1,1 @@
+"""The private network of a deployment that runs on several machines."""

@@ -1,0 +1,1 @@
+"""Plans and reports of private networks, without Django."""

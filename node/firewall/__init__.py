@@ -1,0 +1,1 @@
+"""The firewall: what workloads may reach from the machines of this site."""

@@ -1,0 +1,1 @@
+"""Reach, openings and proofs, without Django."""
