@@ -46,6 +46,8 @@ def measure(name: str) -> list[Result]:
     """Run one bench in this process, with a home of its own."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-") as home:
         os.environ["DMS_HOME"] = home
+        # Benches load no rules into the machine's own namespace. The sites of a test-bed do not inherit this.
+        os.environ["DMS_FIREWALL"] = "off"
         with loading():  # as every process of a site does
             module = importlib.import_module(f"bench.{name.replace('-', '_')}")
         with engine():

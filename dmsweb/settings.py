@@ -300,6 +300,8 @@ CELERY_DB_REUSE_MAX = None if "postgresql" in DATABASES["default"]["ENGINE"] els
 REGISTRY_LOGIN_FOR_PEERS = env_bool("DMS_REGISTRY_LOGIN_FOR_PEERS", False)
 # Registries without a public address from which the engine pulls for other sites, as image names write them.
 GUEST_REGISTRIES = env_list("DMS_GUEST_REGISTRIES")
+# Off: the nodes of this process load no rules, and their owner accepts that guests reach what the machine reaches.
+FIREWALL = env_bool("DMS_FIREWALL", True)
 
 LANGUAGE_CODE = "en"
 USE_I18N = False

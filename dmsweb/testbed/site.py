@@ -33,6 +33,7 @@ NOT_INHERITED = (
     *("DMS_BROKER_LISTEN", "DMS_WORKER_DATABASE_URL", "DMS_WORKER_REDIS_URL", "DMS_HOST_DID", "DMS_JOIN_AS"),
     *("DMS_PUBLIC_URL", "DMS_ALLOWED_HOSTS", "DMS_ADVERTISE", "DMS_PORT", "DMS_KEYS_FD", "DMS_NODE"),
     *("DMS_NODE_ID", "DMS_URL", "DMS_TOKEN", "DMS_TESTBED", "DMS_PROCESS", "DMS_SECRET_KEY"),
+    "DMS_FIREWALL",  # each machine has a namespace of its own, in which rules do no harm
 )
 # Each machine gets its own host name, which is also the name of its node.
 NAMED = ("unshare", "--uts", "--", "sh", "-c", 'echo "$0" >/proc/sys/kernel/hostname && exec "$@"')

@@ -118,7 +118,9 @@ def stack(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
     images = site_images.build()
     folder = tmp_path_factory.mktemp("containers")
     (folder / "media").mkdir()
-    override = {"services": {"worker": {"volumes": [f"{folder}/media:{folder}/media"]}}}
+    # The worker drives the machine's own engine, into whose namespace a test loads no rules.
+    worker = {"volumes": [f"{folder}/media:{folder}/media"], "environment": {"DMS_FIREWALL": "off"}}
+    override = {"services": {"worker": worker}}
     (folder / "override.yaml").write_text(json.dumps(override))
     with closing(docker.from_env(timeout=60)) as engine:
         own = {

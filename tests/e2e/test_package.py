@@ -46,7 +46,7 @@ class Environment:
     def variables(self, home: str) -> dict[str, str]:
         """Return the environment of a person's shell, with a home of this name."""
         kept = {name: value for name, value in os.environ.items() if not name.startswith(("DMS_", "PYTHON"))}
-        return {**kept, "DMS_HOME": str(self.folder / home), "DMS_P2P": "off"}
+        return {**kept, "DMS_HOME": str(self.folder / home), "DMS_P2P": "off", "DMS_FIREWALL": "off"}
 
     def dms(self, *arguments: str, timeout_s: float = 300) -> subprocess.CompletedProcess[str]:
         """Run the installed command in an empty folder, with a locale that knows only ASCII."""

@@ -30,7 +30,7 @@ def test_every_promise_of_a_release_is_kept(release: str) -> None:
     }
     done = subprocess.run(
         [Path(shared, "released", release, "check"), ROOT],
-        env=environment,
+        env=environment | {"DMS_FIREWALL": "off"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

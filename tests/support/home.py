@@ -59,6 +59,8 @@ def _own_home() -> Path:
     os.environ["DMS_HOME"] = str(home)
     # A site in a test has no libp2p host unless the test asks for one (`tests.support.site.P2P`).
     os.environ["DMS_P2P"] = "off"
+    # Tests load no rules into the machine's own namespace. The sites of a test-bed do not inherit this.
+    os.environ["DMS_FIREWALL"] = "off"
     # The keys are worth nothing, and to stretch a passphrase takes as long as loading half the site.
     os.environ.setdefault("DMS_KEYSTORE_N", "1024")
     # Several sites may start at once on two processors.
