@@ -35,6 +35,7 @@ from deployments.models import (
     Secret,
     ServiceToken,
     Sharing,
+    SubnetClient,
     Update,
     UsageHour,
     Version,
@@ -322,6 +323,15 @@ class ServiceTokenAdmin(ReadOnlyAdmin):
     list_select_related = ["address", "identity"]
     search_fields = ["key", "name", "address__name", "identity__name"]
     exclude = ["digest"]
+
+
+@admin.register(SubnetClient)
+class SubnetClientAdmin(ReadOnlyAdmin):
+    """Computers in the private networks of deployments."""
+
+    list_display = ["id", "name", "deployment", "identity", "created_at", "expires_at"]
+    list_select_related = ["deployment", "identity"]
+    search_fields = ["id", "name", "identity__name"]
 
 
 @admin.register(Secret)

@@ -128,6 +128,11 @@ RULES: list[Rule] = [
         by=visits_forget,
     ),
     Swept(model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget),
+    Follows(
+        model="deployments.SubnetClient",
+        why="one for each connected computer, while its person may use the deployment",
+        parent="deployments.Deployment",
+    ),
     Aged(
         model="deployments.Transfer",
         why="one for each copy of a volume, until some months after its end",

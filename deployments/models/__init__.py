@@ -9,6 +9,7 @@ from deployments.models.allocation import (
     AllocationTombstone,
 )
 from deployments.models.bids import Bid, BidRequest
+from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
 from deployments.models.deployment import DOCUMENTS, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
@@ -52,6 +53,7 @@ __all__ = [
     "ServiceToken",
     "Share",
     "Sharing",
+    "SubnetClient",
     "Transfer",
     "Update",
     "UsageHour",

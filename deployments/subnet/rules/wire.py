@@ -82,6 +82,8 @@ class Member(Value):
     endpoints: tuple[Endpoint, ...] = Field((), max_length=8)
     # A client reaches all others through this member, which is its only peer.
     via: MemberId | None = None
+    # The machine itself reaches the others, under the address of its router. They do not reach it.
+    host: bool = False
 
 
 class Relay(Value):

@@ -1,0 +1,45 @@
+"""The computers that people have connected to the private network of a deployment."""
+
+from __future__ import annotations
+
+import secrets
+
+from django.db import models
+from django.utils import timezone
+
+from capabilities.models import Identity
+
+
+def new_key() -> str:
+    """Return the id of a new client. It is random, because the plan carries it to other sites."""
+    return secrets.token_hex(6)
+
+
+class SubnetClient(models.Model):
+    """A computer in the private network of a deployment. The site knows only its public key.
+
+    The row is deleted when somebody disconnects it, when it expires, when the deployment ends, and when its person may
+    no longer use the deployment.
+    """
+
+    id = models.CharField(primary_key=True, max_length=12, default=new_key, editable=False)
+    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="clients")
+    identity = models.ForeignKey(Identity, on_delete=models.CASCADE, related_name="subnet_clients")
+    name = models.CharField(max_length=64, blank=True, help_text="A note that says which computer it is.")
+    public_key = models.CharField(max_length=44, editable=False)
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    expires_at = models.DateTimeField(null=True, blank=True)
+
+    class Meta:
+        ordering = ["created_at", "id"]
+        constraints = [
+            models.UniqueConstraint(fields=["deployment", "public_key"], name="one_client_for_a_key")
+        ]
+
+    def __str__(self) -> str:
+        return self.name or self.pk
+
+    @property
+    def member_id(self) -> str:
+        """Its id in the plan of the network."""
+        return f"client:{self.pk}"
