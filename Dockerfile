@@ -22,9 +22,11 @@ RUN pip install --no-deps --no-build-isolation --root /product .
 
 FROM ${BASE}
 # busybox becomes the image dms.local/base:1, curl checks health, git reads repositories, pg_dump makes backups.
+# The firewall and the routers of private networks are made of nft, ip, wg, wireguard-go and dnsmasq.
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         busybox-static ca-certificates curl git libgmp10 postgresql-client \
+        dnsmasq-base iproute2 nftables wireguard-go wireguard-tools \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=packages /opt/dmsweb /opt/dmsweb
 COPY --from=product /product /

@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from collections.abc import Iterator
@@ -55,14 +56,17 @@ def networks_repair(data_root: Path) -> None:
 ATTEMPTS = 3
 LOOK_S = 0.1
 # In its own mount namespace, all mounts of an engine disappear when it ends. The same holds for the files of
-# containerd in /run/containerd, which is in memory there.
+# containerd in /run/containerd, which is in memory there. The first argument is the machine's list of name servers.
 WITH_OWN_MOUNTS = (
     "unshare",
     "--mount",
     "--",
     "sh",
     "-c",
-    'mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec "$0" "$@"',
+    (
+        'if [ -e "$0" ]; then mount --bind "$0" /etc/resolv.conf; fi'
+        ' && mkdir -p /run/containerd && mount -t tmpfs tmpfs /run/containerd && exec "$@"'
+    ),
 )
 
 
@@ -100,6 +104,21 @@ def start(site: SitePlan) -> None:
     )
 
 
+def kill(site: SitePlan) -> None:
+    """Kill the engine's daemon and wait for its end. Its containers run until the next start of the engine."""
+    file = site.run / "docker.pid"
+    _forget_dead(file, str(site.run / "docker.json"))
+    if not file.exists():
+        return
+    os.kill(int(file.read_text()), signal.SIGKILL)
+    until = time.monotonic() + NUMBERS.testbed_end_timeout_s
+    while file.exists():
+        if time.monotonic() > until:
+            raise Refusal("testbed_failed", f"the Docker Engine of {site.name} does not end", status=500)
+        time.sleep(LOOK_S)
+        _forget_dead(file, str(site.run / "docker.json"))
+
+
 def answers(site: SitePlan) -> bool:
     """Say whether the engine answers."""
     try:
@@ -125,9 +144,10 @@ def _started(site: SitePlan, log: Path) -> subprocess.Popen[bytes]:
     file = site.run / "docker.json"
     file.write_text(json.dumps(settings))
     _forget_dead(site.run / "docker.pid", str(file))
+    through = (*within(site.netns), *WITH_OWN_MOUNTS, str(site.resolver_file))
     with log.open("ab") as output:
         return subprocess.Popen(
-            [*within(site.netns), *WITH_OWN_MOUNTS, program() or "dockerd", "--config-file", str(file)],
+            [*through, program() or "dockerd", "--config-file", str(file)],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

@@ -7,11 +7,14 @@ pair of addresses. A rule of the hub drops its packets, or sends them through th
 from __future__ import annotations
 
 import json
+import shutil
+from dataclasses import replace
 from pathlib import Path
 
+from dmsweb.testbed import lan
 from dmsweb.testbed.rules.links import SLOW_TABLE, Links, rules
-from dmsweb.testbed.rules.plan import HUB, MACHINE, Plan
-from dmsweb.testbed.shell import ip, run, within
+from dmsweb.testbed.rules.plan import HUB, MACHINE, Plan, SitePlan
+from dmsweb.testbed.shell import PATH, ip, run, within
 
 NAMESPACES = Path("/run/netns")
 SLOW_INTERFACE = "slow"
@@ -28,28 +31,33 @@ def taken() -> list[str]:
 
 
 def make(plan: Plan) -> None:
-    """Create all namespaces and cables."""
-    ip([f"netns add {name}" for name in (plan.hub, *(site.netns for site in plan.machines))])
-    run(*within(plan.hub), "sh", "-c", ROUTER)
+    """Create all namespaces and cables, with the one to this machine."""
+    make_closed(plan)
     ip(
         [
-            *(
-                f"link add name {site.name} netns {plan.hub} type veth peer name eth0 netns {site.netns}"
-                for site in plan.machines
-            ),
             f"link add name {plan.link} type veth peer name machine netns {plan.hub}",
             f"addr add {plan.host(MACHINE)}/32 dev {plan.link}",
             f"link set {plan.link} up",
         ]
     )
+    ip(["link set machine up", f"route add {plan.host(MACHINE)} dev machine"], plan.hub)
+    ip(_way(plan, plan.link, plan.host(MACHINE)))
+
+
+def make_closed(plan: Plan) -> None:
+    """Create the namespaces and the cables between them. No cable leads to this machine."""
+    names = (plan.hub, *(site.netns for site in plan.machines), *(site.lan_netns for site in plan.with_lan))
+    ip([f"netns add {name}" for name in names])
+    run(*within(plan.hub), "sh", "-c", ROUTER)
+    ip(
+        f"link add name {site.name} netns {plan.hub} type veth peer name eth0 netns {site.outer_netns}"
+        for site in plan.machines
+    )
     ip(
         [
             "link set lo up",
             f"addr add {plan.host(HUB)}/32 dev lo",
-            "link set machine up",
-            f"route add {plan.host(MACHINE)} dev machine",
             *(f"link set {site.name} up" for site in plan.machines),
-            *(f"route add {site.address} dev {site.name}" for site in plan.machines),
             f"tuntap add dev {SLOW_INTERFACE} mode tun",
             f"link set {SLOW_INTERFACE} txqueuelen 10000 up",
             f"route add default dev {SLOW_INTERFACE} table {SLOW_TABLE}",
@@ -57,9 +65,33 @@ def make(plan: Plan) -> None:
         plan.hub,
     )
     for site in plan.machines:
-        own = [f"addr add {site.address}/32 dev eth0", "link set lo up", "link set eth0 up"]
-        ip([*own, *_way(plan, "eth0", site.address)], site.netns)
-    ip(_way(plan, plan.link, plan.host(MACHINE)))
+        _address_give(plan, site)
+    lan.make(plan)
+
+
+def _address_give(plan: Plan, site: SitePlan) -> None:
+    ip([f"route add {site.address} dev {site.name}"], plan.hub)
+    own = [f"addr add {site.address}/32 dev eth0", "link set lo up", "link set eth0 up"]
+    default = [f"route add default via {plan.host(HUB)} dev eth0"] if site in plan.with_lan else []
+    ip([*own, *_way(plan, "eth0", site.address), *default], site.outer_netns)
+
+
+def readdress(plan: Plan, site: SitePlan) -> Plan:
+    """Give a machine, or the router in front of it, its other address; return the new plan."""
+    changed = replace(plan, moved=plan.moved ^ {site.name})
+    # The kernel removes the routes of an interface with its last address.
+    ip([f"addr del {site.address}/32 dev eth0"], site.outer_netns)
+    ip([f"route del {site.address}"], plan.hub)
+    _address_give(changed, changed.machines[site.number - 1])
+    return changed
+
+
+def forget(site: SitePlan) -> None:
+    """Remove the bridges and firewall rules of a machine, as its restart does."""
+    bridges = json.loads(run("ip", "-n", site.netns, "-json", "link", "show", "type", "bridge") or "[]")
+    ip([f"link del {one['ifname']}" for one in bridges if one], site.netns)
+    if shutil.which("nft", path=PATH):
+        run(*within(site.netns), "nft", "flush", "ruleset")
 
 
 def _way(plan: Plan, device: str, source: str) -> list[str]:

@@ -26,6 +26,14 @@ WANTED = {
     "/usr/lib/postgresql/*/bin/initdb": ("postgresql",),
     "/bin/busybox": ("busybox-static",),
     "ip": ("iproute2",),
+    # The firewall and the routers of private networks are made of these.
+    "nft": ("nftables",),
+    "wg": ("wireguard-tools",),
+    "wireguard-go": ("wireguard-go",),
+    "dnsmasq": ("dnsmasq-base",),
+    "conntrack": ("conntrack",),
+    # The bench `network` measures with it.
+    "iperf3": ("iperf3",),
     "qemu-system-x86_64": ("qemu-system-x86",),
     "qemu-img": ("qemu-utils",),
     "qemu-ga": ("qemu-guest-agent",),
@@ -51,7 +59,7 @@ WANTED = {
 # Debian 12 has no Compose and no Buildx of today. They judge the translation and the builds.
 FROM_CONDA_FORGE = ("docker-compose", "docker-buildx")
 CONDA_FORGE = Path(sys.prefix, "conda-forge")
-SERVICES = ("docker", "redis-server", "postgresql", "docker-registry", "nginx", "caddy")
+SERVICES = ("docker", "redis-server", "postgresql", "docker-registry", "nginx", "caddy", "nftables", "iperf3")
 POLICY = Path("/usr/sbin/policy-rc.d")
 CLUSTER = Path("/etc/postgresql-common/createcluster.conf")
 

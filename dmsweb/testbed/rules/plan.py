@@ -7,8 +7,8 @@ found by name, and several test-beds on one machine do not collide.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 
@@ -20,6 +20,12 @@ POOL_BITS, NETWORK_BITS = 18, 26
 NETWORKS = IPv4Network("10.64.0.0/10")
 SITES_MAX, WORKERS_MAX = 32, 8
 PORT, DATABASE_PORT, BROKER_PORT = 8765, 5432, 6379
+# A cone NAT keeps the port of a sender for all targets. A symmetric one takes another port for each target.
+NATS = ("cone", "symmetric")
+# The last numbers of the router and of the machine in a local network.
+LAN_ROUTER, LAN_MACHINE = 1, 2
+# A machine with a changed address has this much added to its number.
+MOVED = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +39,36 @@ class SitePlan:
     folder: Path
     run: Path
     is_worker: bool = False
+    # One of NATS if the machine is behind a router, which then holds `address`.
+    nat: str = ""
+
+    @property
+    def lan_netns(self) -> str:
+        """The namespace of the machine's local network and of its router."""
+        return f"{self.netns}-lan"
+
+    @property
+    def outer_netns(self) -> str:
+        """The namespace that holds `address`."""
+        return self.lan_netns if self.nat else self.netns
+
+    @property
+    def own_address(self) -> str:
+        """The address from which the machine itself sends."""
+        return self.lan(LAN_MACHINE) if self.nat else self.address
+
+    def lan(self, number: int) -> str:
+        """Return the address `number` of the machine's local network, a /24."""
+        return f"192.168.{100 + self.number}.{number}"
+
+    def lan6(self, number: int) -> str:
+        """Return the IPv6 address `number` of the machine's local network, a /64."""
+        return f"2001:db8:{self.number}::{number}"
+
+    @property
+    def resolver_file(self) -> Path:
+        """The file that the machine's engine sees as /etc/resolv.conf, if it exists."""
+        return self.folder / "resolv.conf"
 
     @property
     def home(self) -> Path:
@@ -66,13 +102,17 @@ class Plan:
     """The names and addresses of a whole test-bed.
 
     `network` is the /24 of its machines, empty while none is chosen. `worker_count` is the number of worker nodes of
-    the first site.
+    the first site. `nats` has the kind of NAT for each machine behind one. With `lans`, the other machines have a local
+    network, too. `moved` names the machines that have their second address.
     """
 
     folder: Path
     count: int
     network: str = ""
     worker_count: int = 0
+    nats: Mapping[str, str] = field(default_factory=dict)
+    lans: bool = False
+    moved: frozenset[str] = frozenset()
 
     @property
     def id(self) -> str:
@@ -115,14 +155,20 @@ class Plan:
         """All machines that have their own network."""
         return (*self.sites, *self.workers)
 
+    @property
+    def with_lan(self) -> tuple[SitePlan, ...]:
+        """The machines that have a local network."""
+        return tuple(one for one in self.machines if self.lans or one.nat)
+
     def host(self, number: int) -> str:
         """Return the address `number` of the network."""
         return str(IPv4Network(self.network)[number])
 
     def _machine(self, name: str, number: int, *, is_worker: bool = False) -> SitePlan:
         full = f"{self.prefix}{name}"
-        address = self.host(number)
-        return SitePlan(name, number, full, address, self.folder / full, self.run / name, is_worker)
+        address = self.host(number + MOVED * (name in self.moved))
+        nat = self.nats.get(name, "")
+        return SitePlan(name, number, full, address, self.folder / full, self.run / name, is_worker, nat)
 
 
 def network_free(folder: Path, taken: Iterable[str]) -> str:

@@ -1,0 +1,53 @@
+"""The local networks of a test-bed's machines, with a router that may translate addresses.
+
+One namespace stands for a whole local network: it holds the addresses of the router and of the neighbours. The hub
+holds an address that stands for the internet.
+"""
+
+from __future__ import annotations
+
+from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT, Plan, SitePlan
+from dmsweb.testbed.shell import ip, run, within
+
+# This address is reserved for documentation, and is in no private range.
+INTERNET = "198.51.100.1"
+# Hosts behind the router of each local network: in a private range, in that of carriers, and link-local.
+BEYOND = ("10.9.9.9", "100.64.9.9", "169.254.9.9")
+
+
+def make(plan: Plan) -> None:
+    """Connect the machines to their local networks, whose namespaces exist."""
+    if plan.with_lan:
+        ip([f"addr add {INTERNET}/32 dev lo"], plan.hub)
+    for site in plan.with_lan:
+        ip([f"link add name lan netns {site.netns} type veth peer name lan netns {site.lan_netns}"])
+        ip([*_plugged(site, LAN_ROUTER), *(f"addr add {one}/32 dev lo" for one in BEYOND)], site.lan_netns)
+        targets = ("default",) if site.nat else BEYOND
+        routes = [f"route add {target} via {site.lan(LAN_ROUTER)}" for target in targets]
+        ip([*_plugged(site, LAN_MACHINE), *routes], site.netns)
+        site.folder.mkdir(parents=True, exist_ok=True)
+        site.resolver_file.write_text(f"nameserver {site.lan(LAN_ROUTER)}\n")
+        if site.nat:
+            run(*within(site.lan_netns), "sh", "-ec", "\n".join(_translation(site)))
+
+
+def _plugged(site: SitePlan, number: int) -> list[str]:
+    return [
+        "link set lo up",
+        f"addr add {site.lan(number)}/24 dev lan",
+        f"addr add {site.lan6(number)}/64 dev lan nodad",
+        "link set lan up",
+    ]
+
+
+def _translation(site: SitePlan) -> list[str]:
+    """Return the commands that make a home router. It forwards the site's own TCP port, and nothing else."""
+    ports = " --random-fully" if site.nat == "symmetric" else ""
+    return [
+        "echo 1 >/proc/sys/net/ipv4/ip_forward",
+        f"iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE{ports}",
+        f"iptables -t nat -A PREROUTING -i eth0 -p tcp --dport {PORT} -j DNAT --to {site.own_address}",
+        "iptables -A INPUT -i eth0 -j DROP",
+        "iptables -A FORWARD -i eth0 -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT",
+        "iptables -A FORWARD -i eth0 -j DROP",
+    ]

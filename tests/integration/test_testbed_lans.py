@@ -1,0 +1,80 @@
+"""Local networks, NATs and changed addresses of a test-bed do what tests of firewall and routers rely on."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.namespaces import MOCK_PORT, Namespace
+from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
+
+IMAGE = "dms.local/base:1"
+
+
+@pytest.fixture(scope="module")
+def bare() -> Iterator[World]:
+    with world("", "cone", "symmetric", engines=False) as made:
+        yield made
+
+
+def udp(namespace: Namespace, port: int = 0) -> socket.socket:
+    with namespace.entered():
+        made = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    made.bind(("", port))
+    made.settimeout(5)
+    return made
+
+
+def seen_as(sender: socket.socket, receiver: socket.socket, address: str) -> tuple[str, int]:
+    sender.sendto(b".", (address, receiver.getsockname()[1]))
+    return receiver.recvfrom(1)[1]
+
+
+def test_a_cone_nat_keeps_a_port_for_all_targets_and_a_symmetric_one_does_not(bare: World) -> None:
+    public, cone, symmetric = bare.machines
+    with udp(public.inside) as first, udp(bare.internet) as second:
+        for machine, expected in ((cone, True), (symmetric, False)):
+            with udp(machine.inside) as sender:
+                targets = ((first, public.plan.address), (second, INTERNET), (second, bare.plan.host(253)))
+                seen = {seen_as(sender, *target) for target in targets}
+            assert {address for address, _ in seen} == {machine.plan.address}
+            assert (len(seen) == 1) is expected
+
+
+def test_a_nat_lets_in_only_answers(bare: World) -> None:
+    public, cone, _ = bare.machines
+    with udp(public.inside) as outside, udp(cone.inside, 4000) as inside:
+        outside.sendto(b"unasked", (cone.plan.address, 4000))
+        outside.sendto(b"answer", seen_as(inside, outside, public.plan.address))
+        assert inside.recv(100) == b"answer"
+
+
+def test_a_machine_sends_from_its_changed_address(bare: World) -> None:
+    with udp(bare.internet) as receiver:
+        for machine in bare.machines:
+            with udp(machine.inside) as sender:
+                before = seen_as(sender, receiver, INTERNET)[0]
+                bare.readdress(machine)
+                assert seen_as(sender, receiver, INTERNET)[0] == machine.plan.address != before
+
+
+def test_no_route_leads_out_of_the_namespaces(bare: World) -> None:
+    routes = bare.internet.run("ip", "-4", "route", "show").splitlines()
+    assert {line.split()[2] for line in routes} == {one.plan.name for one in bare.machines}
+    assert not any(line.startswith("default") for line in routes)
+
+
+@pytest.mark.long
+def test_a_container_reaches_machine_lan_and_internet_also_after_restarts() -> None:
+    with world("cone") as made:
+        (home,) = made.machines
+        targets = (INTERNET_NAME, home.lan_address, home.router, *BEYOND)
+        script = "; ".join(f"timeout 5 wget -qO- http://{one}:{MOCK_PORT}/" for one in targets)
+        with made.internet.serving("web"), home.inside.serving("machine"), home.lan.serving("lan") as lan:
+            for then in (home.engine_restart, home.reboot, lambda: None):
+                said = home.client.containers.run(IMAGE, ["sh", "-c", script], remove=True)
+                assert said.decode().split() == ["web", "machine", "lan", "lan", "lan", "lan"]
+                then()
+        assert {one.target for one in lan.arrivals} == {home.router, *BEYOND}

@@ -1,0 +1,162 @@
+"""Machines with a Docker Engine each but without a site, in namespaces without any way out.
+
+    with world("", "cone") as made:
+        public, home = made.machines
+        with home.lan.serving("printer") as printer, made.internet.serving("web"):
+            home.client.containers.run(...)
+
+Each machine has a local network (`lan`), whose router is its name server. It knows one name, INTERNET_NAME.
+"""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+
+import docker
+
+from dmsweb.testbed import cleanup, engine, network
+from dmsweb.testbed.lan import BEYOND, INTERNET
+from dmsweb.testbed.rules.links import Links, pair
+from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, Plan, SitePlan
+from tests.support.namespaces import Namespace
+from tests.support.require import require
+
+__all__ = ["BEYOND", "INTERNET", "INTERNET_NAME", "Machine", "World", "name_server", "world"]
+
+# This range is reserved for documentation. The machines have their public addresses in it.
+PUBLIC = "203.0.113.0/24"
+INTERNET_NAME = "web.example"
+
+
+@dataclass
+class Machine:
+    """One machine. `plan.address` is its public address, or that of its router."""
+
+    plan: SitePlan
+
+    @property
+    def docker_host(self) -> str:
+        """The address of its engine."""
+        return f"unix://{self.plan.socket}"
+
+    @cached_property
+    def client(self) -> docker.DockerClient:
+        """A client of its engine, which has `dms.local/base:1`."""
+        return docker.DockerClient(base_url=self.docker_host, timeout=120)
+
+    @property
+    def inside(self) -> Namespace:
+        """The machine's own namespace."""
+        return Namespace(self.plan.netns)
+
+    @property
+    def lan(self) -> Namespace:
+        """Its local network, which holds `router`, `router6` and the addresses of BEYOND."""
+        return Namespace(self.plan.lan_netns)
+
+    @property
+    def lan_address(self) -> str:
+        """Its own address in the local network."""
+        return self.plan.lan(LAN_MACHINE)
+
+    @property
+    def router(self) -> str:
+        """The address of its router and name server."""
+        return self.plan.lan(LAN_ROUTER)
+
+    @property
+    def router6(self) -> str:
+        """The router's IPv6 address."""
+        return self.plan.lan6(LAN_ROUTER)
+
+    def engine_restart(self) -> None:
+        """Kill the engine and start it again."""
+        engine.kill(self.plan)
+        engine.start(self.plan)
+
+    def reboot(self) -> None:
+        """Lose all that a power failure takes (processes, rules, bridges), and start the engine again."""
+        cleanup.end([network.NAMESPACES / self.plan.netns], self.plan.netns)
+        shutil.rmtree(self.plan.run, ignore_errors=True)
+        network.forget(self.plan)
+        engine.start(self.plan)
+
+
+@dataclass
+class World:
+    """The machines, and the hub between them."""
+
+    plan: Plan
+    machines: list[Machine]
+    links: Links = field(default_factory=Links)
+
+    @property
+    def internet(self) -> Namespace:
+        """The hub, which holds INTERNET. Its interface to each machine is called `plan.name` of that machine."""
+        return Namespace(self.plan.hub)
+
+    def cut(self, one: Machine, other: Machine) -> None:
+        """Drop all packets between two machines."""
+        self._change(self.links.cut({*self.links.cuts, pair(one.plan.name, other.plan.name)}))
+
+    def heal(self) -> None:
+        """Restore all links."""
+        self._change(Links())
+
+    def readdress(self, machine: Machine) -> None:
+        """Give a machine, or its router, another public address. A second call gives the first one back."""
+        self.plan = network.readdress(self.plan, machine.plan)
+        machine.plan = self.plan.machines[machine.plan.number - 1]
+        self._change(self.links)
+
+    def _change(self, links: Links) -> None:
+        self.links = links
+        network.apply(self.plan, links)
+
+
+@contextmanager
+def name_server(site: SitePlan) -> Iterator[None]:
+    """Run the name server of a machine's local network."""
+    require("dnsmasq")
+    options = ("--keep-in-foreground", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--pid-file=")
+    names = (f"--host-record={INTERNET_NAME},{INTERNET}", "--local=/#/")
+    with Namespace(site.lan_netns).running("dnsmasq", *options, *names):
+        yield
+
+
+@contextmanager
+def world(*nats: str, engines: bool = True) -> Iterator[World]:
+    """Give a machine for each argument: "" has a public address, "cone" and "symmetric" are behind such a NAT."""
+    require("testbed")
+    folder = Path(tempfile.mkdtemp(prefix="dms-world-"))
+    kinds = {f"site{number}": nat for number, nat in enumerate(nats, 1) if nat}
+    plan = Plan(folder, len(nats), PUBLIC, nats=kinds, lans=True)
+    made = World(plan, [Machine(one) for one in plan.machines])
+    with ExitStack() as stack:
+        stack.callback(_remove, made)
+        network.make_closed(plan)
+        for one in plan.machines:
+            stack.enter_context(name_server(one))
+        if engines:
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(engine.start, plan.machines))
+        yield made
+
+
+def _remove(made: World) -> None:
+    plan = made.plan
+    for machine in made.machines:
+        if "client" in vars(machine):
+            machine.client.close()
+    cleanup.end(network.namespaces(plan), rf"{plan.prefix}site\d+")
+    network.remove(plan)
+    cleanup.cgroups_remove(plan.prefix)
+    for folder in (plan.run, plan.folder):
+        shutil.rmtree(folder, ignore_errors=True)
