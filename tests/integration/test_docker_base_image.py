@@ -16,6 +16,7 @@ from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import base as base_image
 from workers.executors.docker.images import base_files, pull
+from workers.executors.docker.images.programs import ProgramImage
 
 
 @pytest.fixture
@@ -87,3 +88,21 @@ def test_the_registry_of_executors_gives_one_instance_a_process() -> None:
     assert registry.executors("did:key:another") is not first
     report = registry.availability_report("did:key:registry-test")
     assert report["docker"].available and report["docker"].version
+
+
+def test_an_image_of_the_machines_programs_is_built_at_its_first_use(
+    reserved: str, docker_client: DockerClient, tmp_path: Path
+) -> None:
+    image = ProgramImage(reserved, {"sh": "dash", "seq": "coreutils"}, optional=("no-such-program",))
+
+    def create() -> str:
+        return str(docker_client.containers.create(reserved, ["sh", "-c", "seq 2"], network_mode="none").id)
+
+    container = docker_client.containers.get(image.using(Engine(), tmp_path / "lock", create))
+    try:
+        container.start()
+        assert (container.wait()["StatusCode"], container.logs()) == (0, b"1\n2\n")
+    finally:
+        container.remove(force=True)
+    assert image.missing_packages() == []
+    assert ProgramImage(reserved, {"no-such-program": "its-package"}).missing_packages() == ["its-package"]

@@ -27,6 +27,7 @@ from deployments.outside import Command, Terminal
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
+from node.firewall.rules.egress import Egress
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
 HEALTHCHECK = f"{LABEL}.healthcheck"
@@ -176,6 +177,8 @@ class ExecutionRequest:
     naming: Naming | None = None
     # The subnets and fixed addresses that its ensemble has chosen on this node, also for other allocations.
     chosen: tuple[Attachment, ...] = ()
+    # How far its deployment gets from this node.
+    egress: Egress = Egress()
     hosts: Mapping[str, str] = field(default_factory=dict)
     scripts: tuple[tuple[str, bytes], ...] = ()
     work_dir: Path
