@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -42,14 +42,17 @@ def up(
     transport: str = "https",
     revision: str = "",
     older: int = 0,
+    nats: Mapping[str, str] | None = None,
+    lans: bool = False,
 ) -> State:
     """Create a test-bed, and wait until all sites know each other; on a failure remove it and raise Refusal.
 
     `workers`: the number of worker nodes of the first site; they are onboarded if `offered`.
     `revision`: an earlier release, which the last `older` sites run.
     `transport`: https, libp2p or both. With libp2p each site joins only the first one, and the network announces them.
+    `nats` and `lans`: see `Plan`.
     """
-    requirements.check(engines=engines, workers=workers > 0)
+    requirements.check(engines=engines, workers=workers > 0, nats=bool(nats))
     before = load(folder)
     if before is not None and before.ready:
         raise Refusal(
@@ -62,7 +65,7 @@ def up(
         say("removed the remains of an earlier start")
     try:
         assets(say)
-        plan = Plan(folder, count, network_free(folder, network.taken()), workers)
+        plan = Plan(folder, count, network_free(folder, network.taken()), workers, nats or {}, lans)
     except (SetUpFault, ValueError) as error:
         raise Refusal("testbed_failed", str(error), status=500) from None
     state = State(plan, engines, transport=transport, older=older)
@@ -173,6 +176,21 @@ def change(state: State, links: Links) -> State:
         relay.tell(path, delays)
     network.apply(plan, links)
     return state.changed(links)
+
+
+def readdress(state: State, one: SitePlan) -> State:
+    """Give a site its other address, and start it there. Its engine and containers go on."""
+    if one.is_worker or site.shares(state.plan, one):
+        raise Refusal(
+            "testbed_fixed",
+            f"{one.name} keeps its address, because worker nodes are set up with the addresses",
+            hint="choose a site without worker nodes",
+            status=409,
+        )
+    site.kill(one)
+    state = change(replace(state, plan=network.readdress(state.plan, one)), state.links)
+    site_start(state, named(state, one.name))
+    return state
 
 
 def down(folder: Path) -> bool:

@@ -6,7 +6,7 @@ holds an address that stands for the internet.
 
 from __future__ import annotations
 
-from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, PORT, Plan, SitePlan
+from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, MACHINE, PORT, Plan, SitePlan
 from dmsweb.testbed.shell import ip, run, within
 
 # This address is reserved for documentation, and is in no private range.
@@ -28,7 +28,9 @@ def make(plan: Plan) -> None:
         site.folder.mkdir(parents=True, exist_ok=True)
         site.resolver_file.write_text(f"nameserver {site.lan(LAN_ROUTER)}\n")
         if site.nat:
-            run(*within(site.lan_netns), "sh", "-ec", "\n".join(_translation(site)))
+            ip([f"addr add {site.inner}/32 dev lo"], site.netns)
+            ip([f"route add {site.inner} via {site.lan(LAN_MACHINE)}"], site.lan_netns)
+            run(*within(site.lan_netns), "sh", "-ec", "\n".join(_translation(plan, site)))
 
 
 def _plugged(site: SitePlan, number: int) -> list[str]:
@@ -40,14 +42,15 @@ def _plugged(site: SitePlan, number: int) -> list[str]:
     ]
 
 
-def _translation(site: SitePlan) -> list[str]:
-    """Return the commands that make a home router. It forwards the site's own TCP port, and nothing else."""
+def _translation(plan: Plan, site: SitePlan) -> list[str]:
+    """Return the commands that make a home router. It lets in the site's own TCP port, and this machine."""
     ports = " --random-fully" if site.nat == "symmetric" else ""
     return [
         "echo 1 >/proc/sys/net/ipv4/ip_forward",
         f"iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE{ports}",
-        f"iptables -t nat -A PREROUTING -i eth0 -p tcp --dport {PORT} -j DNAT --to {site.own_address}",
+        f"iptables -t nat -A PREROUTING -i eth0 -p tcp --dport {PORT} -j DNAT --to {site.inner}",
         "iptables -A INPUT -i eth0 -j DROP",
         "iptables -A FORWARD -i eth0 -m conntrack --ctstate ESTABLISHED,RELATED,DNAT -j ACCEPT",
+        f"iptables -A FORWARD -i eth0 -s {plan.host(MACHINE)} -d {site.inner} -j ACCEPT",
         "iptables -A FORWARD -i eth0 -j DROP",
     ]

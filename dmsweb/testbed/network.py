@@ -70,7 +70,8 @@ def make_closed(plan: Plan) -> None:
 
 
 def _address_give(plan: Plan, site: SitePlan) -> None:
-    ip([f"route add {site.address} dev {site.name}"], plan.hub)
+    inner = [f"route replace {site.inner} via {site.address} dev {site.name} onlink"] if site.nat else []
+    ip([f"route add {site.address} dev {site.name}", *inner], plan.hub)
     own = [f"addr add {site.address}/32 dev eth0", "link set lo up", "link set eth0 up"]
     default = [f"route add default via {plan.host(HUB)} dev eth0"] if site in plan.with_lan else []
     ip([*own, *_way(plan, "eth0", site.address), *default], site.outer_netns)

@@ -14,9 +14,9 @@ from dmsweb.testbed.shell import PATH
 PROGRAMS = {"ip": "iproute2", "nsenter": "util-linux", "unshare": "util-linux"}
 
 
-def check(*, engines: bool, workers: bool = False) -> None:
+def check(*, engines: bool, workers: bool = False, nats: bool = False) -> None:
     """Raise Refusal with everything that is missing."""
-    reasons = [*_missing(engines), *(_missing_for_workers() if workers else ())]
+    reasons = [*_missing(engines, nats), *(_missing_for_workers() if workers else ())]
     if reasons:
         raise Refusal(
             "testbed_needs",
@@ -27,7 +27,7 @@ def check(*, engines: bool, workers: bool = False) -> None:
         )
 
 
-def _missing(engines: bool) -> list[Reason]:
+def _missing(engines: bool, nats: bool) -> list[Reason]:
     found = []
     if os.getuid() != 0:
         found.append(
@@ -45,7 +45,7 @@ def _missing(engines: bool) -> list[Reason]:
     if engines and not engine.program():
         hint = "apt-get install docker.io iptables, or --no-docker for sites without containers"
         found.append(Reason("dockerd", "dockerd is not installed", hint=hint))
-    elif engines and not shutil.which("iptables", path=PATH):
+    elif (engines or nats) and not shutil.which("iptables", path=PATH):
         found.append(Reason("iptables", "iptables is not installed", hint="apt-get install iptables"))
     return found
 

@@ -15,7 +15,7 @@ from dmsweb.home import Home
 from dmsweb.launch import control
 from dmsweb.launch.processes import table
 from dmsweb.testbed import cleanup, database, engine, release
-from dmsweb.testbed.network import NAMESPACES
+from dmsweb.testbed.network import NAMESPACES, forget
 from dmsweb.testbed.rules.plan import BROKER_PORT, PORT, Plan, SitePlan
 from dmsweb.testbed.shell import PATH, within
 
@@ -88,7 +88,8 @@ def start(
     """
     if engines:
         engine.start(site)
-    values = {**environment(site), **(more or {})}
+    behind = {"DMS_ADVERTISE": site.url, "DMS_ALLOWED_HOSTS": site.address} if site.nat else {}
+    values = {**environment(site), **behind, **(more or {})}
     if plan is not None and shares(plan, site):
         database.start(site)
         values |= shared(site)
@@ -110,7 +111,7 @@ def start(
             environment=values,
         )
     else:
-        started = control.start(home, site.address, PORT, detach=True, through=through, environment=values)
+        started = control.start(home, site.bind, PORT, detach=True, through=through, environment=values)
     try:
         for report in started.reports(NUMBERS.ready_timeout_s):
             if "ready" in report:
@@ -140,10 +141,12 @@ def kill_machine(site: SitePlan) -> None:
     """Kill all processes of a machine, including its engine and containers, as a power failure does.
 
     Files stay, except those in /run, which every restart of a machine clears. Old pid files could name other processes.
+    Bridges and firewall rules are lost, too.
     """
     kill(site)
     cleanup.end([NAMESPACES / site.netns], site.netns)
     shutil.rmtree(site.run, ignore_errors=True)
+    forget(site)
 
 
 def document(plan: Plan, site: SitePlan, engines: bool) -> dict[str, object]:
@@ -158,6 +161,7 @@ def document(plan: Plan, site: SitePlan, engines: bool) -> dict[str, object]:
         "netns": site.netns,
         "token": token.read_text().strip() if token.exists() else "",
         "address": site.address,
+        "nat": site.nat,
         "did": status["did"],
         "state": "ready" if status["ready"] else "starting" if status["running"] else "down",
         "docker": f"unix://{site.socket}" if engines else "",

@@ -54,6 +54,9 @@ class State:
             "count": self.plan.count,
             "workers": self.plan.worker_count,
             "network": self.plan.network,
+            "nats": dict(self.plan.nats),
+            "lans": self.plan.lans,
+            "moved": sorted(self.plan.moved),
             "engines": self.engines,
             "ready": self.ready,
             "transport": self.transport,
@@ -81,7 +84,15 @@ def load(folder: Path) -> State | None:
     document = read_json(folder / FILE)
     if not document:
         return None
-    plan = Plan(folder, int(document["count"]), str(document["network"]), int(document.get("workers", 0)))
+    plan = Plan(
+        folder,
+        int(document["count"]),
+        str(document["network"]),
+        int(document.get("workers", 0)),
+        dict(document.get("nats", {})),
+        bool(document.get("lans")),
+        frozenset(document.get("moved", ())),
+    )
     return State(
         plan,
         bool(document["engines"]),

@@ -118,6 +118,10 @@ class Bed:
             other.cli("peers", "ping", site.did)
             wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
 
+    def readdress(self, site: BedSite) -> None:
+        """Give a site its other address."""
+        site.address = self.cli("readdress", site.name)["address"]
+
     def mend(self) -> None:
         """Make every link whole and quick, and start what does not run."""
         status = self.cli("status")

@@ -25,6 +25,7 @@ from dmsweb.testbed import cleanup, engine, network
 from dmsweb.testbed.lan import BEYOND, INTERNET
 from dmsweb.testbed.rules.links import Links, pair
 from dmsweb.testbed.rules.plan import LAN_MACHINE, LAN_ROUTER, Plan, SitePlan
+from dmsweb.testbed.site import kill_machine
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 
@@ -83,9 +84,7 @@ class Machine:
 
     def reboot(self) -> None:
         """Lose all that a power failure takes (processes, rules, bridges), and start the engine again."""
-        cleanup.end([network.NAMESPACES / self.plan.netns], self.plan.netns)
-        shutil.rmtree(self.plan.run, ignore_errors=True)
-        network.forget(self.plan)
+        kill_machine(self.plan)
         engine.start(self.plan)
 
 

@@ -9,10 +9,10 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
-from dmsweb.testbed import bed, site
+from dmsweb.testbed import bed, engine, site
 from dmsweb.testbed import release as releases
 from dmsweb.testbed.rules import links
-from dmsweb.testbed.rules.plan import SITES_MAX, WORKERS_MAX
+from dmsweb.testbed.rules.plan import SITES_MAX, WORKERS_MAX, nats_parse
 from dmsweb.testbed.state import State, folder_of, load, loaded, locked
 
 testbed = verbs(
@@ -53,6 +53,13 @@ DELAY = click.FloatRange(0, NUMBERS.testbed_delay_max_ms)
     metavar="REVISION:COUNT",
     help="Let the last COUNT sites run an earlier release: a git revision, or a .tar.gz of its files.",
 )
+@click.option(
+    "--nat",
+    multiple=True,
+    metavar="SITE[=KIND]",
+    help="Put a site behind a router that forwards only the site's own port. KIND is cone (default) or symmetric.",
+)
+@click.option("--lans", is_flag=True, help="Give each machine a local network and a default route.")
 def up(
     session: Session,
     nodes: int,
@@ -62,6 +69,8 @@ def up(
     onboard: bool,
     transport: str,
     release: str,
+    nat: tuple[str, ...],
+    lans: bool,
 ) -> None:
     """Start the sites and wait until each is ready and knows the others."""
     try:
@@ -70,6 +79,12 @@ def up(
         raise click.BadParameter(str(error), param_hint="--release") from None
     if older >= nodes:
         raise click.BadParameter(f"at least one of {nodes} sites runs this release", param_hint="--release")
+    try:
+        nats = nats_parse(nat, nodes)
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--nat") from None
+    if "site1" in nats and (workers or transport == "libp2p"):
+        raise click.BadParameter("worker nodes and libp2p need site1 in the open", param_hint="--nat")
     folder = folder_of(session.home)
     with locked(folder):
         state = bed.up(
@@ -83,6 +98,8 @@ def up(
             transport=transport,
             revision=revision,
             older=older,
+            nats=nats,
+            lans=lans,
         )
     _show(session, state)
 
@@ -137,13 +154,28 @@ def slow(session: Session, link: str, ms: float) -> None:
 @click.option(
     "--machine", is_flag=True, help="Simulate a power failure: also kill its Docker Engine and containers."
 )
-def kill(session: Session, name: str, machine: bool) -> None:
+@click.option("--engine", "only_engine", is_flag=True, help="Kill only its Docker Engine.")
+def kill(session: Session, name: str, machine: bool, only_engine: bool) -> None:
     """Kill the processes without an orderly stop."""
+    if machine and only_engine:
+        raise click.UsageError("give --machine or --engine, not both")
     with locked(folder_of(session.home)):
         state = loaded(folder_of(session.home))
         one = bed.named(state, name)
-        (site.kill_machine if machine else site.kill)(one)
-    session.show({"killed": name, "machine": machine}, lambda out: out.line(f"killed {name}"))
+        (site.kill_machine if machine else engine.kill if only_engine else site.kill)(one)
+    what = f"the engine of {name}" if only_engine else name
+    session.show({"killed": name, "machine": machine}, lambda out: out.line(f"killed {what}"))
+
+
+@verb("readdress", help="Give a site, or its router, another address, and restart the site.", group=testbed)
+@click.argument("name")
+def readdress(session: Session, name: str) -> None:
+    """Change the address under its running containers. A second call gives the first address back."""
+    with locked(folder_of(session.home)):
+        state = loaded(folder_of(session.home))
+        state = bed.readdress(state, bed.named(state, name))
+        document = site.document(state.plan, bed.named(state, name), state.engines)
+    session.show(document, lambda out: out.line(f"{name} is {document['state']} {document['url']}"))
 
 
 @verb("start", help="Start a killed site or worker again, with its old home.", group=testbed)

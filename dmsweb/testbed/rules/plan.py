@@ -26,6 +26,8 @@ NATS = ("cone", "symmetric")
 LAN_ROUTER, LAN_MACHINE = 1, 2
 # A machine with a changed address has this much added to its number.
 MOVED = 100
+# The same for the address at which only this machine reaches a site behind NAT.
+INNER = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,8 @@ class SitePlan:
     is_worker: bool = False
     # One of NATS if the machine is behind a router, which then holds `address`.
     nat: str = ""
+    # Its site listens here if it is behind a router. Otherwise this is empty.
+    inner: str = ""
 
     @property
     def lan_netns(self) -> str:
@@ -53,9 +57,9 @@ class SitePlan:
         return self.lan_netns if self.nat else self.netns
 
     @property
-    def own_address(self) -> str:
-        """The address from which the machine itself sends."""
-        return self.lan(LAN_MACHINE) if self.nat else self.address
+    def bind(self) -> str:
+        """The address at which its site listens."""
+        return self.inner or self.address
 
     def lan(self, number: int) -> str:
         """Return the address `number` of the machine's local network, a /24."""
@@ -168,7 +172,22 @@ class Plan:
         full = f"{self.prefix}{name}"
         address = self.host(number + MOVED * (name in self.moved))
         nat = self.nats.get(name, "")
-        return SitePlan(name, number, full, address, self.folder / full, self.run / name, is_worker, nat)
+        inner = self.host(number + INNER) if nat else ""
+        folder, run = self.folder / full, self.run / name
+        return SitePlan(name, number, full, address, folder, run, is_worker, nat, inner)
+
+
+def nats_parse(texts: Iterable[str], count: int) -> dict[str, str]:
+    """Return the kind of NAT for each site in texts such as `site2` or `site2=symmetric`. Raises ValueError."""
+    found = {}
+    for text in texts:
+        name, _, kind = text.partition("=")
+        if name not in (f"site{number}" for number in range(1, count + 1)):
+            raise ValueError(f"there is no site {name[:80]!r}; the sites are site1 to site{count}")
+        if kind not in ("", *NATS):
+            raise ValueError(f"{kind[:80]!r} is no kind of NAT; write {' or '.join(NATS)}")
+        found[name] = kind or NATS[0]
+    return found
 
 
 def network_free(folder: Path, taken: Iterable[str]) -> str:

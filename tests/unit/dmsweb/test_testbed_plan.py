@@ -17,6 +17,7 @@ from dmsweb.testbed.rules.plan import (
     SITES_MAX,
     WORKERS_MAX,
     Plan,
+    nats_parse,
     network_free,
 )
 
@@ -72,3 +73,15 @@ def test_hosts_and_wide_routes_count_as_taken():
     assert network_free(folder, [str(IPv4Network(first)[7])]) != first
     with pytest.raises(ValueError, match="no network"):
         network_free(folder, ["10.0.0.0/8"])
+
+
+def test_a_nat_is_a_cone_unless_its_kind_is_named() -> None:
+    assert nats_parse(["site2", "site3=symmetric"], 3) == {"site2": "cone", "site3": "symmetric"}
+
+
+@pytest.mark.parametrize(
+    ("text", "words"), [("site4", "site1 to site3"), ("site1=full", "cone or symmetric")]
+)
+def test_a_wrong_nat_is_refused_with_what_would_be_right(text: str, words: str) -> None:
+    with pytest.raises(ValueError, match=words):
+        nats_parse([text], 3)
