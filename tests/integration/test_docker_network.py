@@ -22,6 +22,7 @@ from workers.executors.base import Cause, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import network
 from workers.executors.docker.images import base
 from workers.executors.docker.images.base import REFERENCE
+from workers.executors.docker.names import routes
 from workers.executors.docker.rules import container
 from workers.executors.registry import BIND_DEFAULT
 
@@ -354,6 +355,36 @@ def test_a_container_that_comes_too_late_does_not_join_the_next_deployment(
     assert networks[0] != networks[1]
 
 
+def route_to_the_private_pool(monkeypatch: pytest.MonkeyPatch, folder: Path) -> None:
+    """Let the machine's routing tables have a way to 10.216.0.0/13, as a company's VPN may."""
+    (tables := folder / "fib_trie").write_text("     |-- 10.216.0.0\n        /13 universe UNICAST\n")
+    monkeypatch.setattr(routes, "TABLES", tables)
+
+
+def subnets_of_new_networks(rig: Rig, client: DockerClient) -> set[IPv4Network]:
+    names = [rig.docker._networks.ensure(f"deployment-{number}") for number in range(3)]
+    assert networks_of(rig, client) == sorted(names)
+    return {IPv4Network(client.networks.get(name).attrs["IPAM"]["Config"][0]["Subnet"]) for name in names}
+
+
+def test_networks_come_from_the_private_pool_until_it_is_used_up(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DMS_PRIVATE_SUBNETS", "10.231.8.0/21")
+    subnets = subnets_of_new_networks(rig, docker_client)
+    assert len(subnets) == 3
+    assert {IPv4Network("10.231.8.0/22"), IPv4Network("10.231.12.0/22")} < subnets
+
+
+@pytest.mark.parametrize("text", ["ten", "8.8.0.0/16", "10.231.0.0/24", "10.231.0.1/16"])
+def test_a_private_pool_that_cannot_serve_is_named(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch, text: str
+) -> None:
+    monkeypatch.setenv("DMS_PRIVATE_SUBNETS", text)
+    with pytest.raises(ExecutorError, match=f"DMS_PRIVATE_SUBNETS is '{text}': give a private range"):
+        rig.start("true")
+
+
 def test_when_the_engines_addresses_are_used_up_smaller_networks_go_on(
     rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -369,27 +400,26 @@ def test_when_the_engines_addresses_are_used_up_smaller_networks_go_on(
         return genuine(name, **options)  # type: ignore[arg-type]
 
     monkeypatch.setattr(client, "create_network", exhausted)
-    monkeypatch.setenv(network.POOL_VARIABLE, "10.219.8.0/23")
+    route_to_the_private_pool(monkeypatch, rig.home)
+    monkeypatch.setenv(network.POOL_VARIABLE, "10.229.8.0/23")
     networks = rig.docker._networks
     names = [networks.ensure(f"deployment-{number}") for number in range(2)]
     subnets = []
     for name in names:
         config = docker_client.networks.get(name).attrs["IPAM"]["Config"]
         subnets.append(IPv4Network(config[0]["Subnet"]))
-    assert sorted(subnets) == [IPv4Network("10.219.8.0/24"), IPv4Network("10.219.9.0/24")]
+    assert sorted(subnets) == [IPv4Network("10.229.8.0/24"), IPv4Network("10.229.9.0/24")]
     with pytest.raises(ExecutorError, match="address_pool_exhausted") as refusal:
         networks.ensure("one-too-many")
     assert refusal.value.transient
 
 
-def test_the_networks_of_a_node_share_one_of_the_engines_ranges(
-    rig: Rig, docker_client: DockerClient
+def test_with_a_route_to_the_private_pool_the_networks_share_one_of_the_engines_ranges(
+    rig: Rig, docker_client: DockerClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    names = [rig.docker._networks.ensure(f"deployment-{number}") for number in range(3)]
-    subnets = {
-        IPv4Network(docker_client.networks.get(name).attrs["IPAM"]["Config"][0]["Subnet"]) for name in names
-    }
-    assert networks_of(rig, docker_client) == sorted(names)
+    route_to_the_private_pool(monkeypatch, rig.home)
+    subnets = subnets_of_new_networks(rig, docker_client)
+    assert not any(map(IPv4Network("10.216.0.0/13").overlaps, subnets))
     assert len(subnets) == 3
     assert len({subnet.supernet(new_prefix=16) for subnet in subnets}) == 1
 
@@ -402,7 +432,7 @@ def test_names_differ_between_nodes() -> None:
 def test_a_container_whose_network_cannot_be_made_does_not_stay(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refused(deployment_id: str) -> str:
+    def refused(deployment_id: str, *more: object) -> str:
         raise ExecutorError(Cause.START_FAILED, "no addresses", transient=True)
 
     monkeypatch.setattr(rig.docker._networks, "ensure", refused)

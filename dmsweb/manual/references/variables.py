@@ -86,7 +86,16 @@ GROUPS: dict[str, list[Variable]] = {
             "[private registries](container-engines.md#images-and-registries) for other sites",
         ),
         V("DMS_DOWNLOAD_HOSTS", "private hosts for [downloads](files.md#from-the-web), separated by commas"),
-        V("DMS_DOCKER_SUBNETS", "the range for [networks](container-networks.md)", "`10.213.0.0/16`"),
+        V(
+            "DMS_PRIVATE_SUBNETS",
+            "the range for the [networks](container-networks.md#subnets) of deployments",
+            "`10.216.0.0/13`",
+        ),
+        V(
+            "DMS_DOCKER_SUBNETS",
+            "the range for [subnets that other sites choose](container-networks.md#which-subnets-a-node-accepts)",
+            "`10.213.0.0/16`",
+        ),
         V("DMS_PORTS_BIND", "the address on which [public ports](machine.md#ports) listen", "all"),
         V("DMS_GEOIP_MMDB", "a database with which the node finds its [location](machine.md#location)"),
         V("DMS_ONBOARD_MAX_PERCENT", "the largest part of a machine that its node may offer"),

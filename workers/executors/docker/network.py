@@ -24,6 +24,7 @@ from docker.types import IPAMConfig, IPAMPool
 
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.names.routes import needed_here
 from workers.executors.docker.names.subnets import POOL_VARIABLE, Subnets, halves
 
 TRIES = 5
@@ -117,7 +118,7 @@ class Networks:
         self._used = False  # whether a deployment has needed a network since the last `stand_by`
         self._keeps = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
-        self._subnets = Subnets(engine, self._probe)
+        self._subnets = Subnets(engine, self._probe, needed_here)
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
@@ -129,8 +130,11 @@ class Networks:
     def _named(self, label: str) -> str:
         return network_name(self._node_did, label)
 
-    def ensure(self, deployment_id: str) -> str:
-        """Return the name of the deployment's network. One without a network gets an unused one, or a new one."""
+    def ensure(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
+        """Return the name of the deployment's network. One without a network gets an unused one, or a new one.
+
+        A deployment over several machines gets a new one with the `planned` subnet, if that is free.
+        """
         self._used = self._keeps = True
         if self._file.lost:
             self.deployments(self._node_did)  # finds out whose the networks are
@@ -140,6 +144,9 @@ class Networks:
             if self._engine.client().networks(names=[name]):
                 self._known.add(name)
                 return name
+            if planned:
+                with locked(self._turn):
+                    return self._named(self._make(deployment_id, planned))
             if label := self._take(deployment_id):
                 return self._named(label)
             # Deployments wait for their turn here and not in the engine, because a network may become free meanwhile.
@@ -155,12 +162,12 @@ class Networks:
             label = networks.taken.get(deployment_id, "")
             return label if self._named(label) in self._known else ""
 
-    def _make(self, deployment_id: str) -> str:
+    def _make(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
         """Create the deployment's network and return its label."""
         # The file comes first, because the sweep removes a network that belongs to nobody.
         with self._file.changing() as networks:
             label = networks.taken.setdefault(deployment_id, _new_label())
-        self._create(label)
+        self._create(label, planned)
         self._known.add(self._named(label))
         return label
 
@@ -304,12 +311,18 @@ class Networks:
         return True
 
     def add(
-        self, name: str, labels: Mapping[str, str], *, internal: bool, pool: IPAMPool | None = None
+        self,
+        name: str,
+        labels: Mapping[str, str],
+        *,
+        internal: bool,
+        pool: IPAMPool | None = None,
+        planned: IPv4Network | None = None,
     ) -> None:
         """Create a network that is never passed on, unless it exists. Without a `pool` it gets a free subnet."""
         with locked(self._turn):
             if pool is None:
-                self._create_anywhere(name, labels, internal=internal)
+                self._create_anywhere(name, labels, planned, internal=internal)
             else:
                 self._created(name, labels, pool, internal=internal)
 
@@ -319,17 +332,19 @@ class Networks:
         with locked(self._turn):
             yield
 
-    def _create(self, label: str) -> None:
+    def _create(self, label: str, planned: IPv4Network | None = None) -> None:
         """Create a usual network unless it exists. The caller has the turn."""
-        self._create_anywhere(self._named(label), {f"{LABEL}.deployment": label})
+        self._create_anywhere(self._named(label), {f"{LABEL}.deployment": label}, planned)
 
     def _probe(self) -> str:
         label = _new_label()
         return self._created(self._named(label), {f"{LABEL}.deployment": label}, None)
 
-    def _create_anywhere(self, name: str, labels: Mapping[str, str], *, internal: bool = False) -> None:
+    def _create_anywhere(
+        self, name: str, labels: Mapping[str, str], planned: IPv4Network | None, *, internal: bool = False
+    ) -> None:
         refused: list[IPv4Network] = []
-        while len(refused) < TRIES and (subnet := self._subnets.free(refused, int(name[-6:], 16))):
+        while len(refused) < TRIES and (subnet := self._subnets.free(refused, planned)):
             try:
                 self._created(name, labels, IPAMPool(str(subnet), halves(subnet)[0]), internal=internal)
                 return

@@ -69,14 +69,19 @@ class Bridges:
         )
         return [self.named(deployment_id, key) for key in ("", *keys)]
 
-    def ensure(self, deployment_id: str, network: Network, *, guest: bool) -> Bridge:
-        """Return a network of the deployment, which is made if need be. ExecutorError if its subnet is refused."""
+    def ensure(
+        self, deployment_id: str, network: Network, *, guest: bool, planned: IPv4Network | None = None
+    ) -> Bridge:
+        """Return a network of the deployment, which is made if need be. ExecutorError if its subnet is refused.
+
+        A new one without a subnet of the ensemble's choice gets the `planned` one, if that is free.
+        """
         if not network.key:
-            return Bridge(deployment_id, "", self._networks.ensure(deployment_id))
+            return Bridge(deployment_id, "", self._networks.ensure(deployment_id, planned))
         bridge = self.named(deployment_id, network.key)
         with self._engine.errors(f"making the network {network.name}"):
             if not self._engine.client().networks(names=[bridge.name]):
-                self._make(bridge, network, guest=guest)
+                self._make(bridge, network, planned, guest=guest)
         return bridge
 
     def admit(self, deployment_id: str, networks: Iterable[Network], *, guest: bool) -> None:
@@ -108,10 +113,10 @@ class Bridges:
                 self._networks.discard(bridge.name)
         self._networks.remove(deployment_id)
 
-    def _make(self, bridge: Bridge, network: Network, *, guest: bool) -> None:
+    def _make(self, bridge: Bridge, network: Network, planned: IPv4Network | None, *, guest: bool) -> None:
         labels = {f"{LABEL}.deployment": bridge.deployment_id, NETWORK: bridge.key}
         if not network.subnet:
-            self._networks.add(bridge.name, labels, internal=network.internal)
+            self._networks.add(bridge.name, labels, internal=network.internal, planned=planned)
             return
         self._make_room(bridge, network, guest=guest)
         labels[RANGE] = network.ip_range or network.subnet

@@ -1,12 +1,14 @@
 """Chooses the subnet of a new network. Only in a subnet that the node has named may it choose the addresses, too.
 
-The engine knows which ranges its owner allows and which the machine's routes use, but tells that only by creating a
-network. So the node lets it choose one range, and divides that among many networks.
+A subnet comes by chance from the private pool, so that it is likely to be free on a machine that joins later. Where the
+pool is used up or the machine needs it, the engine's ranges serve. The engine tells them only by creating a network. So
+the node lets it choose one range, and divides that among many networks.
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from ipaddress import IPv4Network
@@ -15,12 +17,13 @@ from typing import Any
 import psutil
 from docker.errors import APIError, NotFound
 
+from deployments.subnet.rules.pool import PREFIX, private_pool
+from workers.executors.base import Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 
 POOL_VARIABLE = "DMS_DOCKER_SUBNETS"
 POOL_DEFAULT = "10.213.0.0/16"
 POOL_PREFIX = 24
-PREFIX = 22  # a bridge takes 1,023 containers
 
 
 def free_subnet(
@@ -50,18 +53,40 @@ def own_pool() -> IPv4Network:
     return IPv4Network(os.environ.get(POOL_VARIABLE) or POOL_DEFAULT)
 
 
-class Subnets:
-    """The free subnets of one engine. `create` makes a network wherever the engine likes, and returns its id."""
+def pool_here() -> IPv4Network:
+    """Return the node's private pool. ExecutorError if its owner has named none that can serve."""
+    try:
+        return private_pool()
+    except ValueError as error:
+        raise ExecutorError(Cause.START_FAILED, str(error)) from error
 
-    def __init__(self, engine: Engine, create: Callable[[], str]) -> None:
+
+class Subnets:
+    """The free subnets of one engine.
+
+    `create` makes a network wherever the engine likes, and returns its id. `needed` returns what the machine uses.
+    """
+
+    def __init__(
+        self, engine: Engine, create: Callable[[], str], needed: Callable[[], list[IPv4Network]]
+    ) -> None:
+        self._needed = needed
         self._engine = engine
         self._create = create
         self._range: IPv4Network | None = None
 
-    def free(self, refused: Iterable[IPv4Network], begin: int) -> IPv4Network | None:
-        """Return a subnet that nothing has. Nodes that share the engine choose at once, each from its own `begin`."""
+    def free(self, refused: Iterable[IPv4Network], planned: IPv4Network | None = None) -> IPv4Network | None:
+        """Return a subnet that nothing has, if possible the `planned` one."""
+        begin = secrets.randbits(24)
         networks = [one for network in self._engine.client().networks() for one in subnets_of(network)]
         taken = [*refused, *networks, *of_machine()]
+        if planned and not any(map(planned.overlaps, taken)):
+            return planned
+        # Only an engine knows the routes of another machine.
+        if self._engine.is_local and (
+            found := free_subnet(pool_here(), PREFIX, [*taken, *self._needed()], begin=begin)
+        ):
+            return found
         # The choice of a range holds while it has networks. Later a new route may lead there.
         in_use = self._range if self._range and any(map(self._range.overlaps, networks)) else None
         if in_use and (found := free_subnet(in_use, PREFIX, taken)):
