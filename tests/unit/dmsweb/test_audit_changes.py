@@ -61,6 +61,7 @@ NOT_RECORDED = {
         "update",
         "usagehour",
         "servicetoken",
+        "subnetclient",
         "visit",
         "webaddress",
     },
