@@ -11,6 +11,7 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded, RecordedRows
 from capabilities.models import Identity
 from node.allowance.models import Allowance as Allowance
+from node.firewall.models import FirewallRule as FirewallRule
 from node.image.models import Image as Image
 from node.peers.models import Invitation as Invitation
 from node.peers.models import NetworkHost as NetworkHost
@@ -40,7 +41,16 @@ class Node(Recorded):
     `objects` are this site's nodes, `known` are all.
     """
 
-    not_recorded = ("hostname", "hardware", "executors", "release", "last_seen_at", "lost_at", "left_at")
+    not_recorded = (
+        "hostname",
+        "hardware",
+        "executors",
+        "firewall",
+        "release",
+        "last_seen_at",
+        "lost_at",
+        "left_at",
+    )
 
     # Registered once, when the node's key is made.
     id = models.UUIDField(primary_key=True, default=uuid.uuid4, editable=False)
@@ -63,6 +73,9 @@ class Node(Recorded):
     hardware = models.JSONField(default=dict, blank=True, editable=False, help_text="Last hardware facts.")
     executors = models.JSONField(
         default=dict, blank=True, editable=False, help_text="Executor name to availability, with the reason."
+    )
+    firewall = models.JSONField(
+        default=dict, blank=True, editable=False, help_text="The result of its firewall's last proof."
     )
     release = models.CharField(
         max_length=64,
@@ -96,6 +109,12 @@ class Node(Recorded):
         blank=True,
         editable=False,
         help_text="The rules of the owner about the work that the node accepts.",
+    )
+    firewall_waived_by = models.CharField(
+        max_length=160,
+        blank=True,
+        editable=False,
+        help_text="This person has accepted that work runs without the firewall while that does not hold.",
     )
     draining_at = models.DateTimeField(
         null=True, blank=True, editable=False, help_text="Takes no new work since then."

@@ -11,7 +11,7 @@ from deployments.ensemble.members.endpoint import EndpointFault, http_endpoint, 
 from deployments.ensemble.members.fields import Fields
 from deployments.ensemble.members.machine import DISKS, IMAGE, RAM_MIN_BYTES, first_disk_bytes
 from deployments.ensemble.members.networks import IN_NETWORKS, Network, attachments_of
-from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec, PortSpec
+from deployments.ensemble.model import COMPLETED, HOST_NETWORK, Ensemble, NodeSpec, PortSpec
 from deployments.ensemble.problems import Mark, Report, join
 from deployments.ensemble.standby import data_warning, standby_name
 from deployments.ensemble.text.tree import Mapping, Sequence, Tree
@@ -183,6 +183,13 @@ def _networks(ensemble: Ensemble, report: Report, places: Places) -> None:
                 places.mark("allocations", name, "healthcheck", "type"),
                 f"{name} has no address of its own that a check could reach",
                 "use type command, which runs inside",
+            )
+        if ensemble.sealed and spec.execution.params.get("network_mode") == HOST_NETWORK:
+            report.error(
+                join(join(join("allocations", name), "execution"), "network_mode"),
+                places.mark("allocations", name, "execution", "network_mode"),
+                f"{name} is in the machine's own network, where `egress: none` cannot hold",
+                "leave one of them out",
             )
         other = ensemble.allocations.get(spec.network_of)
         if other is not None and (other.executor != "docker" or other.network_of):

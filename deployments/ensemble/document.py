@@ -34,6 +34,7 @@ def ensemble_document(ensemble: model.Ensemble) -> dict[str, Any]:
         "max_runtime": ensemble.max_runtime_ns,
         "spread": ensemble.spread,
         "weights": dict(ensemble.weights),
+        "egress": ensemble.egress,
     }
     return {"V1": {key: value for key, value in body.items() if value or key in ("allocations", "nodes")}}
 
@@ -198,6 +199,7 @@ def ensemble_of(document: Mapping[str, Any]) -> model.Ensemble:
             max_runtime_ns=body.get("max_runtime", 0),
             spread=body.get("spread", False),
             weights=dict(body.get("weights", {})),
+            egress=body.get("egress", ""),
         )
     except (KeyError, TypeError, AttributeError, ArithmeticError, binascii.Error) as fault:
         raise ValueError(f"not a V1 ensemble document: {type(fault).__name__}: {fault}") from None

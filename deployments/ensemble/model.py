@@ -36,6 +36,7 @@ PROTOCOLS = ("tcp", "udp")
 SHARED_NETWORK = "service:"
 NO_NETWORK = "none"
 HOST_NETWORK = "host"
+EGRESS, NO_EGRESS = "egress", "none"
 # The key in `metadata` with the names of the volumes that are not deleted with the deployment.
 EXTERNAL_VOLUMES = "external_volumes"
 # Whether a new instance starts beside the one that it replaces, or after its end.
@@ -394,6 +395,12 @@ class Ensemble:
     max_runtime_ns: int = 0
     spread: bool = False
     weights: Mapping[str, float] = field(default_factory=dict)
+    egress: str = ""
+
+    @property
+    def sealed(self) -> bool:
+        """Whether its workloads shall have no way out of their deployment."""
+        return self.egress == NO_EGRESS
 
     @property
     def max_runtime_s(self) -> float:

@@ -23,7 +23,7 @@ from deployments.ensemble.members.lifetime import read_max_runtime
 from deployments.ensemble.members.nodes import read_node
 from deployments.ensemble.members.replicas import check_replicas
 from deployments.ensemble.members.volumes import named
-from deployments.ensemble.model import ESCALATIONS, Ensemble
+from deployments.ensemble.model import EGRESS, ESCALATIONS, NO_EGRESS, Ensemble
 from deployments.ensemble.problems import Mark, Problem, Report, TooMuch
 from deployments.ensemble.text.load import load
 from deployments.ensemble.text.tree import Mapping, Tree, grow, kind
@@ -227,6 +227,7 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
         max_runtime_ns=read_max_runtime(top),
         spread=bool(top.boolean("spread")),
         weights=root_members.read_weights(top),
+        egress=top.choice(EGRESS, (NO_EGRESS,), ""),
     )
     consistency.check(ensemble, top)
     check_replicas(ensemble, top, numbers.ensemble_max_allocations)

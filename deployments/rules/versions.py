@@ -148,6 +148,7 @@ def _hash(ensemble: Ensemble, node: NodeSpec, name: str) -> str:
         spec.fronted and name in node.ports_by_allocation,  # a container cannot hand its port to a front
         content_of(spec),
         spec.revision,
+        ensemble.egress,  # its machine may have no firewall
         # A container cannot follow the one whose network it shares.
         _hash(ensemble, node, spec.network_of) if spec.network_of else "",
         sorted(astuple(port) for port in node.ports_by_allocation.get(name, ())),

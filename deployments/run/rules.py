@@ -105,6 +105,7 @@ def one_off(ensemble: Ensemble, spec: AllocationSpec, command: Command, *, of: s
         scripts={key: ensemble.scripts[key] for key in spec.provision},
         keys=ensemble.keys,
         exclude_peers=ensemble.exclude_peers,
+        egress=ensemble.egress,
         metadata={RUN_OF: of} if of else {},
     )
 

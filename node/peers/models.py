@@ -19,6 +19,8 @@ class Peer(Recorded):
     not_recorded = (
         "record",
         "used_address",
+        "answered_as",
+        "answered_from",
         "last_seen_at",
         "last_error",
         "last_error_at",
@@ -52,6 +54,12 @@ class Peer(Recorded):
     blocked_reason = models.CharField(max_length=200, blank=True, editable=False)
     # Measured.
     used_address = models.CharField(max_length=500, blank=True, editable=False, help_text="Worked last.")
+    answered_as = models.CharField(
+        max_length=255, blank=True, editable=False, help_text="The host that was dialled for its last answer."
+    )
+    answered_from = models.CharField(
+        max_length=45, blank=True, editable=False, help_text="The IP address from which that answer came."
+    )
     last_seen_at = models.DateTimeField(null=True, blank=True, editable=False)
     last_error = models.CharField(max_length=500, blank=True, editable=False)
     last_error_at = models.DateTimeField(null=True, blank=True, editable=False)

@@ -27,6 +27,7 @@ from deployments.services.timeline import node_notice
 from deployments.version.selectors import ensemble_in
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
+from node.firewall.declining import WITH_NETWORK
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
@@ -67,6 +68,8 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
     allowances = allowed_to(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec, allowances)
+    if ensemble_in(allocation.version_id).sealed and spec.executor in WITH_NETWORK:
+        raise ExecutorError(Cause.CONFINEMENT, "`egress: none` needs the firewall, which this node lacks")
     last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
 
     def progress(text: str) -> None:

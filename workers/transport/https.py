@@ -20,7 +20,7 @@ import httpx
 
 from capabilities.rules.numbers import NUMBERS
 from node.peers.rules.addresses import PIN_MARK, address_check
-from node.peers.rules.delivery import RefusedThere, Step, Unreachable, step_of, unknown_name
+from node.peers.rules.delivery import Carried, RefusedThere, Step, Unreachable, step_of, unknown_name
 from node.workers.stopping import cut_when_stopping
 
 
@@ -157,6 +157,7 @@ class Https:
             with self._http(pin).stream(
                 method, f"{site}/api/v1{path}", timeout=patience, extensions={"trace": traced}, **options
             ) as response:
+                source = _source(response)
                 body = _bounded(response, site, ends_at)
         except (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout) as fault:
             step = step_of(fault)
@@ -174,7 +175,8 @@ class Https:
             ) from None
         except (httpx.HTTPError, httpx.InvalidURL) as fault:
             raise Unreachable("answer", f"the connection to {site} broke: {fault}", address=site) from None
-        return _checked(response, body, site)
+        body = _checked(response, body, site)
+        return Carried.of(body, response.url.host, source) if source else body
 
 
 def trust_of(pin: str) -> ssl.SSLContext:
@@ -185,6 +187,17 @@ def trust_of(pin: str) -> ssl.SSLContext:
     if authorities := os.environ.get("DMS_PEER_CA"):
         trust.load_verify_locations(authorities)
     return trust
+
+
+def _source(response: httpx.Response) -> str:
+    """Return the IP address at the other end of an open response; empty if that may be the operator's proxy."""
+    stream = response.extensions.get("network_stream")
+    if stream is None or os.environ.get("DMS_PEER_PROXY_FROM_ENV"):
+        return ""
+    try:
+        return str(stream.get_extra_info("server_addr")[0])
+    except OSError:  # the other side has closed the connection already
+        return ""
 
 
 def _bounded(response: httpx.Response, site: str, ends_at: float) -> bytes:

@@ -21,7 +21,16 @@ from deployments.ensemble.members.networks import IN_NETWORKS
 from deployments.ensemble.members.starting import MEMBERS as STARTING
 from deployments.ensemble.members.surroundings import PLATFORM
 from deployments.ensemble.members.volumes import needs_mount_options
-from deployments.ensemble.model import IMAGE, KEEP, LIMIT, AllocationSpec, Ensemble, NodeSpec, ResourceSpec
+from deployments.ensemble.model import (
+    EGRESS,
+    IMAGE,
+    KEEP,
+    LIMIT,
+    AllocationSpec,
+    Ensemble,
+    NodeSpec,
+    ResourceSpec,
+)
 from deployments.ensemble.secrets import secrets_of
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.runtime import lasts_s
@@ -82,6 +91,7 @@ LATER_FEATURES: Final = MappingProxyType(
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
     | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
     | {MOUNT_OPTIONS: "0.3.0"}
+    | {EGRESS: "0.3.0"}
 )
 
 
@@ -405,5 +415,6 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
             if item.executor == "vm" and item.execution.params.get(need)
         ),
         abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
-        later_features=frozenset(_later_features(spec, allocations.values())),
+        later_features=frozenset(_later_features(spec, allocations.values()))
+        | ({EGRESS} if ensemble.sealed else set()),
     )

@@ -18,7 +18,7 @@ from deployments.bids.services.preferences import OwnerPreferences
 from deployments.ensemble.effects import UNMOUNTED
 from deployments.ensemble.members.machine import ALONE, KVM, UEFI
 from deployments.ensemble.members.surroundings import architecture_of
-from deployments.ensemble.model import Ensemble
+from deployments.ensemble.model import EGRESS, Ensemble
 from deployments.rules.confinement import lacking
 from deployments.rules.demand import Demand
 from deployments.rules.reasons import PASSING, VOLUME_HERE, Line, line
@@ -26,6 +26,7 @@ from deployments.rules.runtime import lasts_s
 from node.allowance.services import allowed_to, way_to
 from node.capability.rules.location import continent_of
 from node.capability.services import place_of, source_of
+from node.firewall.declining import firewall_reasons
 from node.machine.rules.engines import INABILITIES
 from node.machine.services.capacity import Fitting
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
@@ -143,6 +144,7 @@ def _refusals(
         reasons += location_reasons(node, asked.name, asked.location)
     if asked.allowances:
         reasons += lacking(asked.allowances, allowed_to(node, owner), way_to(node, owner))
+    reasons += firewall_reasons(node, owner, asked.executors, sealed=EGRESS in asked.later_features)
     for kind, path in asked.unmounted:
         why, instead = UNMOUNTED[kind]
         reasons.append(Reason("volume", why, path, needed=kind, available="local", hint=instead))

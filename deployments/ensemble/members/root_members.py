@@ -12,7 +12,15 @@ from deployments.ensemble.members.fields import Context, Fields, Shape, fields, 
 from deployments.ensemble.members.nodes import SCHEMA as NODE
 from deployments.ensemble.members.resources import SCHEMA as RESOURCES
 from deployments.ensemble.members.volumes import SCHEMA as VOLUME
-from deployments.ensemble.model import ESCALATIONS, STRATEGIES, ContractSpec, EdgeSpec, SupervisorSpec
+from deployments.ensemble.model import (
+    EGRESS,
+    ESCALATIONS,
+    NO_EGRESS,
+    STRATEGIES,
+    ContractSpec,
+    EdgeSpec,
+    SupervisorSpec,
+)
 from deployments.ensemble.names import LABEL, NODE_NAME
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Scalar, Tree
@@ -78,6 +86,7 @@ MEMBERS: fragments.Schema = {
     "escalation_strategy": fragments.one_of(ESCALATIONS, "when recovery fails"),
     "max_runtime": fragments.duration("the longest time from Running to its end"),
     "spread": {"type": "boolean", "default": False, "description": "no two nodes on the same machine"},
+    EGRESS: fragments.one_of((NO_EGRESS,), "none: the workloads reach nothing outside their deployment"),
     "weights": fragments.members(WEIGHT, "how much each part of a bid's cost counts"),
 }
 SCHEMA = fragments.members(

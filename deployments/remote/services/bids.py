@@ -22,6 +22,7 @@ from deployments.rules.demand import Demand
 from deployments.rules.reasons import sentence
 from deployments.services.confinement import refuse_forbidden
 from deployments.version.selectors import ensembles_of
+from node.firewall.declining import firewall_reasons
 from node.models import Node
 from node.pages.live import changed
 from node.selectors import host_node
@@ -56,9 +57,12 @@ def bids_take(
     assert request is not None  # there are bids
     for node in set(providers.values()):
         # Each node checks only its own part, against what its owner allows.
-        refuse_forbidden(
-            part_of(ensemble, [name for name, has in providers.items() if has == node]), node, invoker
-        )
+        part = part_of(ensemble, [name for name, has in providers.items() if has == node])
+        refuse_forbidden(part, node, invoker)
+        # The firewall may have failed since the bid.
+        executors = [(one.executor, f"allocations.{name}.executor") for name, one in part.allocations.items()]
+        if reasons := tuple(firewall_reasons(node, invoker, executors, sealed=part.sealed)):
+            raise Refusal("declined", reasons[0].message, status=409, hint=reasons[0].hint, reasons=reasons)
     bid_unlock(invoker, chosen.ensemble_id)
     _bids_taken(request, providers)
     return providers, request

@@ -24,6 +24,20 @@ HINTS: dict[str, str] = {
 }
 
 
+class Carried(bytes):
+    """An answer whose transport knows its origin: the `host` that it dialled, and the IP address `source`."""
+
+    host: str
+    source: str
+
+    @classmethod
+    def of(cls, data: bytes, host: str, source: str) -> Carried:
+        """Return an answer with its origin."""
+        made = cls(data)
+        made.host, made.source = host.lower()[:255], source[:45]
+        return made
+
+
 class Unreachable(Refusal):
     """The message did not arrive, or nobody knows whether it did; `step` is the step that failed."""
 

@@ -24,6 +24,7 @@ from node.outside import OUTSIDE
 from node.pages.live import changed
 from node.peers.exclusions import check_not_ended, forget
 from node.peers.rules.addresses import AddressRecord, clock_words, place_check
+from node.peers.rules.delivery import Carried
 from node.peers.rules.multiaddr import is_multiaddr
 from node.peers.selectors.names import identity_rename
 from node.peers.services.host import own_multiaddrs
@@ -140,6 +141,12 @@ def peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = None) -> 
     if rtt_ms is not None:
         values["rtt_ms"] = rtt_ms
     _note(peer, values)
+
+
+def peer_answered(peer: Peer, data: Carried) -> None:
+    """Store from where a signed answer of the site has come. The addresses in its record are only its own word."""
+    if (data.host, data.source) != (peer.answered_as, peer.answered_from):
+        _note(peer, {"answered_as": data.host, "answered_from": data.source})
 
 
 def peer_event(peer: Peer, kind: PeerEvent.Kind, text: str = "", rtt_ms: float | None = None) -> None:

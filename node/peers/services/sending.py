@@ -28,11 +28,11 @@ from node.models import Peer
 from node.outside import transport_of
 from node.peers.exclusions import check_not_blocked, check_not_ended
 from node.peers.rules.addresses import address_check, pinned
-from node.peers.rules.delivery import RefusedThere, Unreachable
+from node.peers.rules.delivery import Carried, RefusedThere, Unreachable
 from node.peers.rules.multiaddr import is_multiaddr, multiaddr_check, peer_of
 from node.peers.services.host import host_await, host_up
 from node.peers.services.parallel import at_once
-from node.peers.services.peers import peer_failed, peer_seen
+from node.peers.services.peers import peer_answered, peer_failed, peer_seen
 from node.workers.stopping import leave_if_stopping, pause
 
 MS = 1_000_000
@@ -269,6 +269,8 @@ def _heard(to: Destination, question: Envelope, came: tuple[bytes, str, float]) 
     said = answered(data, question)
     if to.peer is not None:
         peer_seen(to.peer, address=address, rtt_ms=rtt_ms)
+        if isinstance(data, Carried):
+            peer_answered(to.peer, data)
     return Answer(accepted(said, to), to.handle.did, address, rtt_ms)
 
 

@@ -29,6 +29,7 @@ ACTED_ON = {
     "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
+    "egress": ("deployments/firewall/selectors.py", "ensemble.sealed"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
     "volumes": ("deployments/ensemble/members/volumes.py", "roots"),

@@ -1,0 +1,1 @@
+"""The reach of each deployment from the nodes of this site."""

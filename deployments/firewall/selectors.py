@@ -1,0 +1,117 @@
+"""Tells a node's worker how far each deployment may reach."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from ipaddress import IPv4Address, IPv4Network
+from uuid import UUID
+
+from django.conf import settings
+
+from capabilities.selectors import site_context
+from deployments.bids.services.bid_terms import hosts_of
+from deployments.firewall.rules import machine_address, told_openings, told_ports
+from deployments.models import Allocation, Deployment
+from deployments.rules.states import ALLOCATION_TERMINAL
+from deployments.version.selectors import readable
+from node.firewall.addresses import is_local, resolved
+from node.firewall.rules.egress import Egress, Opening, Reach
+from node.firewall.rules.policy import egress_for
+from node.firewall.selectors import rules_of, standing_of, subject_of
+from node.machine.services.ports import port_range
+from node.models import Node, Peer
+
+ACTIVE = Allocation.objects.exclude(status__in=ALLOCATION_TERMINAL)
+
+
+def egress_of(deployment: Deployment, node: Node) -> Egress:
+    """Return the firewall of a deployment on the node for which this process works."""
+    return _Reaches(node).of(deployment)
+
+
+def running_on(node: Node) -> dict[str, Egress]:
+    """Return the firewall of each deployment that has instances on the node for which this process works."""
+    rows = Deployment.objects.filter(pk__in=ACTIVE.filter(node=node).values("deployment"))
+    reaches = _Reaches(node)
+    return {
+        row.pk: reaches.of(row)
+        for row in rows.select_related("owner").only("version", "owner__did", "owner__kind")
+    }
+
+
+class _Reaches:
+    """Works out the firewalls on one node, and reads once what they have in common."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        waived = not settings.FIREWALL or standing_of(node).waived_by_owner
+        self._rules = None if waived else rules_of(node)
+
+    def of(self, deployment: Deployment) -> Egress:
+        ensemble = readable(deployment.version_id)
+        if ensemble is not None and ensemble.sealed and settings.FIREWALL:
+            given = Egress(Reach.NOTHING)
+        elif self._rules is None:
+            return Egress()
+        else:
+            given = egress_for(subject_of(deployment.owner), self._rules)
+        if not given.guarded:
+            return given
+        rows = list(ACTIVE.filter(deployment=deployment, node__site="").only("node", "ports", "spec"))
+        openings = (*given.openings, *self._on_this_site(rows), *self._on_other_sites(rows))
+        return Egress(given.reach, tuple(dict.fromkeys(openings)))
+
+    def _on_this_site(self, rows: Sequence[Allocation]) -> Iterator[Opening]:
+        """Yield the ports that the ledger of this site has given to the deployment."""
+        for row in sorted(rows, key=lambda row: row.pk):
+            for port in row.bindings:
+                for address in self._listening(row.node_id, port.address):
+                    yield Opening(IPv4Network(address), port.public, port.protocol)
+
+    def _listening(self, node_id: UUID, bound: str) -> list[IPv4Address]:
+        """Return where a port listens. The ensemble names `bound`, which may be the address of any other machine."""
+        if not bound:
+            return self._own[node_id]
+        address = machine_address(bound)
+        if address and (address in self._own[node_id] or (node_id == self._node.pk and is_local(address))):
+            return [address]
+        return []
+
+    def _on_other_sites(self, rows: Sequence[Allocation]) -> list[Opening]:
+        told = [
+            pair
+            for row in rows
+            if row.node_id == self._node.pk
+            for pair in told_ports(map(str, row.workload.execution.params.get("environment") or ()))
+        ]
+        return told_openings(told, self._pooled, port_range()) if told else []
+
+    @cached_property
+    def _own(self) -> dict[UUID, list[IPv4Address]]:
+        """The addresses of each node of this site: the one that it has measured, and the one that the site tells."""
+        nodes = list(Node.objects.only("hardware"))
+        hosts = hosts_of(nodes)
+        return {
+            node.pk: sorted(
+                set(filter(None, map(machine_address, (_measured(node), *resolved(hosts[node.pk])))))
+            )
+            for node in nodes
+        }
+
+    @cached_property
+    def _pooled(self) -> dict[str, IPv4Address]:
+        """The addresses from which other sites have answered, by themselves and by the names that were dialled."""
+        # A guest could answer for its site from a port that it has published here.
+        own = {address for listed in self._own.values() for address in listed}
+        peers = Peer.objects.filter(blocked_at=None).exclude(did__in=site_context().ended)
+        found: dict[str, IPv4Address] = {}
+        for host, source in peers.exclude(answered_from="").values_list("answered_as", "answered_from"):
+            address = machine_address(source)
+            if address is not None and address not in own and not is_local(address):
+                found |= dict.fromkeys((host, source), address)
+        return found
+
+
+def _measured(node: Node) -> str:
+    return str(node.hardware.get("address") or "")

@@ -1,0 +1,36 @@
+"""Asks this machine about addresses: which ones it has, and which ones a name of its own site means."""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import IPv4Address, ip_address
+from typing import Final
+
+import psutil
+from django.core.cache import cache
+
+KEPT_S: Final = 300
+
+
+def is_local(address: IPv4Address) -> bool:
+    """Say whether an interface of this machine has the address."""
+    return any(one.address == str(address) for listed in psutil.net_if_addrs().values() for one in listed)
+
+
+def resolved(host: str) -> list[str]:
+    """Return the IPv4 addresses of a host; none if its name does not resolve. A start seldom waits for the lookup."""
+    try:
+        return [str(ip_address(host))]
+    except ValueError:
+        return (
+            list(cache.get_or_set(f"firewall.host.{host}", lambda: _looked_up(host), KEPT_S) or ())
+            if host
+            else []
+        )
+
+
+def _looked_up(host: str) -> list[str]:
+    try:
+        return socket.gethostbyname_ex(host)[2]
+    except (OSError, UnicodeError):
+        return []

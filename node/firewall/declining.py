@@ -1,0 +1,42 @@
+"""The reasons for which a node declines work that needs a firewall."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Reason
+from node.firewall.selectors import egress_given, standing_of
+from node.models import Node
+
+CHECK: Final = "firewall"
+# A sandboxed process has no network at all.
+WITH_NETWORK: Final = ("docker", "vm")
+
+
+def firewall_reasons(
+    node: Node, owner: Identity, executors: Iterable[tuple[str, str]], *, sealed: bool
+) -> list[Reason]:
+    """Return why the node cannot guard work with these executors, each given with its path in the ensemble.
+
+    `sealed`: the ensemble asks for no way out, which the node's owner cannot waive. A node that has not proved its
+    firewall yet declines nothing, because its executor starts no guarded work before the proof.
+    """
+    standing = standing_of(node)
+    paths = [
+        path
+        for name, path in executors
+        if name in WITH_NETWORK and node.executors.get(name, {}).get("available")
+    ]
+    if not standing.absent or not paths:
+        return []
+    if sealed:
+        hint = "leave `egress` out, or deploy to a node whose firewall holds"
+        return [Reason(CHECK, "this node has no firewall that could close the way out", "egress", hint=hint)]
+    if standing.waived or not egress_given(node, owner).guarded:
+        return []
+    # The cause is the owner's business: it would tell a guest where the machine is weak.
+    hint = f"{DMS} doctor on {node.name} tells its owner why"
+    return [Reason(CHECK, "the firewall of this node does not hold", paths[0], hint=hint)]

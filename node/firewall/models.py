@@ -1,0 +1,36 @@
+"""The table of the owners' firewall rules."""
+
+from __future__ import annotations
+
+from django.db import models
+
+from capabilities.audit.recorder import Recorded
+from node.firewall.rules.egress import Reach
+from node.firewall.rules.openings import read_opening
+from node.firewall.rules.policy import Rule
+
+
+class FirewallRule(Recorded):
+    """The reach that a node gives to the site's own people, to all guests, or to one other site."""
+
+    node = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="firewall_rules")
+    whom = models.CharField(max_length=160, help_text="own, guests, or the DID of a site.")
+    reach = models.CharField(
+        max_length=10,
+        blank=True,
+        choices=[(one.value, one.value) for one in Reach],
+        help_text="Empty: the usual one.",
+    )
+    allowed = models.JSONField(default=list, blank=True, help_text="Addresses, such as 192.168.1.20:445/tcp.")
+
+    class Meta:
+        ordering = ["whom"]
+        constraints = [models.UniqueConstraint(fields=["node", "whom"], name="firewall_rule_once")]
+
+    def __str__(self) -> str:
+        return f"firewall rule for {self.whom}"
+
+    @property
+    def rule(self) -> Rule:
+        """The row as a value."""
+        return Rule(Reach(self.reach) if self.reach else None, tuple(map(read_opening, self.allowed)))

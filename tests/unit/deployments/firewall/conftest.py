@@ -1,0 +1,19 @@
+"""A node whose firewall is switched on. No test here has an executor, so none loads rules."""
+
+from __future__ import annotations
+
+import pytest
+
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+
+
+@pytest.fixture
+def node(db, settings, monkeypatch) -> Node:
+    settings.FIREWALL = True
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    made = world.make_node()
+    made.hardware = {"address": "192.168.7.2"}
+    made.save()
+    return made
