@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.urls import path
 
 from node.capability import views as views_capability
+from node.firewall import views as views_firewall
 from node.machine import views
 from node.workers import views as views_workers
 
@@ -17,5 +18,6 @@ urlpatterns = [
     path("<uuid:pk>/offboard/", views.node_offboard, name="node-offboard"),
     path("<uuid:pk>/benchmark/", views_capability.node_benchmark, name="node-benchmark"),
     path("<uuid:pk>/capability/", views_capability.node_capability, name="node-capability"),
+    path("<uuid:pk>/firewall/", views_firewall.node_firewall, name="node-firewall"),
     path("<uuid:pk>/drain/", views.node_drain, name="node-drain"),
 ]

@@ -49,6 +49,7 @@ class BuiltIn:
 
 _LOOK = (
     "/dms/allowance/list",
+    "/dms/firewall/status",
     "/dms/node/allocation/inbox/health",
     "/dms/node/allocation/inbox/logs",
     "/dms/node/allocation/inbox/stats",
@@ -100,6 +101,7 @@ _MACHINE = (
         )
     ),
     "/dms/allowance/list",
+    "/dms/firewall/status",
     "/dms/node/peers/list",
     "/dms/node/peers/outgoing",
     "/dms/node/peers/ping",

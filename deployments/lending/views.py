@@ -19,6 +19,7 @@ from deployments.lending.messages import LentMachine
 from deployments.lending.selectors import core_hours_given, lending_of
 from deployments.usage import charts
 from deployments.usage.rules import in_unit
+from node.firewall.selectors import standings
 from node.pages.requests import demand, invoke, refusals_told
 from node.selectors import host_node
 
@@ -40,6 +41,7 @@ def lending(request: HttpRequest) -> HttpResponse:
     context = {
         "now": now,
         "host": host_node(),
+        "firewalls": standings() if now.sites or now.work else (),
         "machines": [(one, _portions(one)) for one in now.machines],
         "prices": sorted({one.price for one in now.machines}),
         "days": DAYS,

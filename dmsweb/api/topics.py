@@ -48,7 +48,7 @@ TOPICS = (
     Topic(
         "Nodes",
         "The machines of this site: what they offer, allow and have reserved.",
-        "nodes node-events reservations ports dms/node dms/allowance",
+        "nodes node-events reservations ports dms/node dms/allowance dms/firewall",
     ),
     Topic(
         "Bids, queue and quotas",

@@ -71,6 +71,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "Show what this machine offers; --name, --price and --location set it.",
     ),
     "allow": ("dmsweb.cli.node.allow:allow", "Allow workloads special permissions, and say for whom."),
+    "firewall": ("dmsweb.cli.node.firewall:firewall", "Show and set what the workloads on a node can reach."),
     "validate": (
         "dmsweb.cli.deployment.validate:validate",
         "Check an ensemble or a compose file; needs no running site.",

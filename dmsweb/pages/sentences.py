@@ -29,6 +29,14 @@ Phrase = str | Either
 PHRASES: Final[dict[str, Phrase]] = {
     "/dms/allowance/give": "allow {Allowance}[ {Path}][, {More}][ on {Node:node}]",
     "/dms/allowance/withdraw": "withdraw the allowance {Allowance}[ {Path}][, {More}][ on {Node:node}]",
+    "/dms/firewall/accept": Either(
+        "GuestsReachEverything",
+        False,
+        "accept that guests reach everything while the firewall does not hold[ on {Node:node}]",
+        "decline guests while the firewall does not hold[ on {Node:node}]",
+    ),
+    "/dms/firewall/set": "change the firewall for [{For:site}|guests][, reach {Reach}][, allowed {Allow}]"
+    "[, withdrawn {Withdraw}][ on {Node:node}]",
     "/dms/cap/anchor": "change the anchors of [{Context}|the node]",
     "/dms/cap/delegate": "delegate {Capabilities} to {Subject:site}",
     "/dms/cap/grant": "grant {Capabilities} to {Subject:site}",

@@ -5,8 +5,8 @@ from __future__ import annotations
 from django.conf import settings
 
 from capabilities.models import Identity
-from node.firewall.rules.egress import Egress
-from node.firewall.rules.policy import GUESTS, OWN, Rule, egress_for
+from node.firewall.rules.egress import Egress, Reach
+from node.firewall.rules.policy import GUESTS, OWN, Guests, Rule, egress_for
 from node.firewall.rules.standing import Standing, State
 from node.models import FirewallRule, Node
 
@@ -32,10 +32,20 @@ def egress_given(node: Node, owner: Identity) -> Egress:
     return egress_for(subject_of(owner), rules_of(node))
 
 
-def open_to_guests() -> list[str]:
-    """Return the names of this site's nodes on which the work of a new guest would have no firewall."""
-    return [
-        node.name
-        for node in Node.objects.order_by("name")
-        if standing_of(node).waived or not egress_for(GUESTS, rules_of(node)).guarded
-    ]
+def new_guests() -> Guests:
+    """Return how far the work of a site without a rule of its own would reach on the nodes of this site."""
+    found = {
+        node.name: Egress() if standing.waived else egress_for(GUESTS, rules_of(node))
+        for node, standing in standings()
+    }
+    return Guests(
+        open=tuple(name for name, one in found.items() if not one.guarded),
+        internet=any(one.reach is Reach.INTERNET for one in found.values()),
+        allowed=any(one.openings for one in found.values()),
+    )
+
+
+def standings() -> list[tuple[Node, Standing]]:
+    """Return the nodes of this site, each with the state of its firewall."""
+    nodes = Node.objects.order_by("name").only("name", "firewall", "firewall_waived_by")
+    return [(node, standing_of(node)) for node in nodes]

@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from node.actors import invocation
 from node.allowance.views import allowance_posted, allowances_panel
 from node.capability.views import capability_panel
+from node.firewall.selectors import standing_of
 from node.machine.forms import OnboardForm
 from node.machine.rules.hardware import HardwareFacts
 from node.machine.selectors import (
@@ -77,6 +78,7 @@ def node_detail(request: HttpRequest, pk: str) -> HttpResponse:
         "gpu_charts": [(name, title, unit) for name, (title, unit, _) in GPU_CHARTS.items()],
         "others": others(node, identity),
         "capability": capability_panel(node, identity),
+        "standing": standing_of(node),
         "allowances": allowances_panel(request, node, wrong),
         "reservations": list(_of(node, reservations_visible_to(identity)).order_by("-created_at")[:SHOWN]),
         "ports": list(_of(node, ports_visible_to(identity)).order_by("port")[:SHOWN]),

@@ -18,6 +18,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
+from dmsweb.launch.doctor import firewall
 from dmsweb.launch.doctor import examine
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.sandbox import judged
@@ -200,11 +201,23 @@ def _sandbox_of_site(session: Session) -> Check | None:
     return judged(bool(found["available"]), f"the running site: {found['detail']}", found.get("hint", ""))
 
 
+def _firewall_of_site(session: Session) -> Check:
+    """Return the last proof of this machine's node."""
+    document = control.status(session.home)
+    if not document["ready"] or session.url:
+        return Check(firewall.NAME, True, "the node proves it while it runs")
+    try:
+        return firewall.proved(session.call("/dms/firewall/status", {"Node": document["did"]}))
+    except Refusal as refusal:
+        return Check(firewall.NAME, True, f"the site does not tell: {refusal.detail}")
+
+
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
 def doctor(session: Session) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
     site = _sandbox_of_site(session)
     checks = [site if site and check.name == site.name else check for check in examine(session.home)]
+    checks.append(_firewall_of_site(session))
 
     def people(out: Output) -> None:
         for check in checks:

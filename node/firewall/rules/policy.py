@@ -28,6 +28,15 @@ class Rule:
     openings: tuple[Opening, ...] = ()
 
 
+@dataclass(frozen=True, slots=True)
+class Guests:
+    """The reach of guests on all nodes of a site. `open` names the nodes on which no firewall guards them."""
+
+    open: tuple[str, ...]
+    internet: bool
+    allowed: bool  # there are addresses that all guests may reach
+
+
 def egress_for(whom: str, rules: Mapping[str, Rule]) -> Egress:
     """Return the reach of `own`, of `guests`, or of the site with this DID.
 

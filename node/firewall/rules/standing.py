@@ -10,6 +10,7 @@ from typing import Any, Final
 from capabilities.rules.product import DMS
 
 ACCEPT: Final = f"{DMS} firewall accept --guests-reach-everything"
+COVER: Final = "work that began without the firewall gets it after it has been stopped and started again"
 
 
 class State(StrEnum):

@@ -78,6 +78,11 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Unavailable", "circle-dashed", "grey", ()),
     ("Reserved", "loader-2", "blue", ("committed",)),
     ("In use", "circle-check", "green", ("allocated",)),
+    # Firewalls.
+    ("Not proved yet", "clock", "grey", ("unproved",)),
+    ("Holds", "circle-check", "green", ()),
+    ("Does not hold", "circle-x", "red", ("fails",)),
+    ("Off", "circle-dashed", "grey", ()),
     # Bids.
     ("Offered", "loader-2", "blue", ()),
     ("Chosen", "circle-check", "green", ("won",)),

@@ -80,7 +80,8 @@ A: /dms/deployment/volume/delete /dms/deployment/volume/files /dms/deployment/vo
 A: /dms/deployment/volume/keep /dms/deployment/volume/receive
 D: /dms/node/volume/assign /dms/node/volume/copy /dms/node/volume/copy/cancel
 V: /dms/node/volume/copy/list
-A: /dms/allowance/give /dms/allowance/withdraw
+A: /dms/allowance/give /dms/allowance/withdraw /dms/firewall/accept /dms/firewall/set
+V: /dms/firewall/status
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
 V: /dms/organisation/join /dms/organisation/open
 V: /dms/node/allocation/stats /dms/node/allocations/list /dms/node/benchmark/status /dms/node/capability/get
@@ -116,6 +117,7 @@ EVERYBODY: api/v1/actor/handle invited/<str:secret>/ join/ livez login/
 EVERYBODY: login/link/<str:token> logout/ readyz
 OP: jobs/requests/ metrics nodes/<uuid:pk>/capability/
 OP: nodes/<uuid:pk>/onboard/
+V: nodes/<uuid:pk>/firewall/
 NO_BAD_TOKEN: api/docs/ api/schema/
 V: (start) account/2fa/ account/2fa/authenticate/ account/2fa/reauthenticate/ account/2fa/recovery-codes/
 V: account/2fa/recovery-codes/download/ account/2fa/recovery-codes/generate/ account/2fa/totp/activate/
@@ -234,6 +236,7 @@ OP: POST:peers/messages/act/ POST:peers/ping/
 OP: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
 A: POST:deployments/<str:pk>/share/ POST:nodes/invite/ POST:peers/end/ POST:peers/invitations/<int:pk>/end/
 A: POST:deployments/templates/
+A: POST:nodes/<uuid:pk>/firewall/
 A: POST:nodes/<uuid:pk>/ POST:peers/invite/ POST:peers/join/ POST:people/do/
 TEAM_D: POST:deployments/<str:pk>/allocation/ POST:deployments/<str:pk>/delete/
 TEAM_D: deployments/<str:pk>/change/ POST:deployments/<str:pk>/change/ POST:deployments/<str:pk>/update/

@@ -59,7 +59,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     **_each(Page("Images", "images"), "image", "vm image"),
     **_each(Page("Secrets", "secrets"), "secret", "registry"),
     **_each(Page("Machines", "nodes"), "get nodes", "onboard", "drain", "allow", "invite --worker"),
-    **_each(Page("Machines", "nodes"), "preferences", "capability", "benchmark"),
+    **_each(Page("Machines", "nodes"), "preferences", "capability", "benchmark", "firewall"),
     **_each(Page("Sites", "peers"), "invite", "join", "peers"),
     **_each(Page("Lending", "lending"), "lending"),
     **_each(Page("Where my work runs", "work-places"), "own-machines", "accept-site"),

@@ -1,0 +1,136 @@
+"""Behaviors that show and change the firewall of a node.
+
+Their paths are not below /dms/node, because operators may hold all of that path, and a rule can open the network around
+the machine.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final, Literal
+
+from pydantic import Field
+
+from capabilities.services import authorize
+from node.actors.registry import Call, behavior
+from node.actors.rules.message import Message, OnNode
+from node.firewall.rules.egress import Reach
+from node.firewall.rules.openings import EXAMPLES, written
+from node.firewall.rules.policy import GUESTS, OPENINGS_MAX, OWN, USUAL, Rule, egress_for
+from node.firewall.rules.standing import State
+from node.firewall.selectors import rules_of, standing_of
+from node.firewall.services import failure_accept, name_of, rule_change
+
+STATUS: Final = "/dms/firewall/status"
+SET: Final = "/dms/firewall/set"
+ACCEPT: Final = "/dms/firewall/accept"
+AS_USUAL: Final = "usual"
+Address = Annotated[str, Field(max_length=100)]
+
+
+class FirewallRuleRequest(OnNode):
+    """A change of one rule. If a part of it is invalid, nothing changes."""
+
+    whom: str = Field(
+        GUESTS,
+        alias="For",
+        max_length=160,
+        pattern=r"^[^\x00]*$",
+        description="guests (all other sites), own (the people of this site), or the name or DID of one site.",
+    )
+    reach: Literal["everything", "internet", "nothing", "usual"] | None = Field(
+        None,
+        alias="Reach",
+        description="usual: the internet for guests, everything for own people, and for a site that of all guests.",
+    )
+    allow: list[Address] = Field(
+        default_factory=list, alias="Allow", max_length=OPENINGS_MAX, description=f"Such as {EXAMPLES}."
+    )
+    withdraw: list[Address] = Field(
+        default_factory=list, alias="Withdraw", max_length=OPENINGS_MAX, description="Allowed addresses to close."
+    )
+
+
+class FirewallAcceptRequest(OnNode):
+    """The owner's decision for the time in which the firewall does not hold."""
+
+    accepted: bool = Field(
+        alias="GuestsReachEverything",
+        description="true: work runs without the firewall then, and reaches the machine and its network. "
+        "false: the node declines it.",
+    )
+
+
+class FirewallRuleItem(Message):
+    """The rule for the own people, for all guests, or for one site."""
+
+    subject: str = Field(alias="For", description="own, guests, or the DID of a site.")
+    name: str = Field(alias="Name")
+    reach: Reach = Field(alias="Reach")
+    usual: bool = Field(alias="Usual", description="The owner has not set the reach.")
+    allowed: list[str] = Field(alias="Allowed", description="The addresses of this rule.")
+    inherited: list[str] = Field(alias="Inherited", description="A site has these from the rule for all guests.")
+
+
+class FirewallResponse(Message):
+    """The firewall of a node. Only callers who may change the rules get those for guests."""
+
+    node: str = Field(alias="Node")
+    state: State = Field(alias="State")
+    said: str = Field(alias="Detail", description="The state in words, with the cause of a failure.")
+    effect: str = Field(alias="Effect", description="The consequence, if the firewall fails or is off.")
+    hint: str = Field(alias="Hint", description="A way to mend a failure.")
+    accepted_by: str = Field(alias="AcceptedBy", description="This person lets work run in spite of a failure.")
+    uncovered: list[str] = Field(
+        alias="Uncovered", description="Ids of deployments that began without the firewall and still run."
+    )
+    rules: list[FirewallRuleItem] = Field(alias="Rules")
+
+
+def _answer(call: Call) -> FirewallResponse:
+    standing, rules = standing_of(call.node), rules_of(call.node)
+    every = authorize(call.invoker, SET).allowed
+    return FirewallResponse(
+        node=call.node.name,
+        state=standing.state,
+        said=standing.said,
+        effect=standing.effect,
+        hint=standing.hint,
+        accepted_by=call.node.firewall_waived_by,
+        uncovered=list(standing.uncovered),
+        rules=[_item(one, rules) for one in (dict.fromkeys((OWN, *USUAL, *rules)) if every else [OWN])],
+    )
+
+
+def _item(subject: str, rules: dict[str, Rule]) -> FirewallRuleItem:
+    rule, egress = rules.get(subject, Rule()), egress_for(subject, rules)
+    return FirewallRuleItem(
+        subject=subject,
+        name=name_of(subject),
+        reach=egress.reach,
+        usual=rule.reach is None,
+        allowed=[written(one) for one in rule.openings],
+        inherited=[written(one) for one in egress.openings if one not in rule.openings],
+    )
+
+
+@behavior(STATUS, request=OnNode, response=FirewallResponse)
+def firewall_status(call: Call, request: OnNode) -> FirewallResponse:
+    """Return whether the firewall of this node holds, and how far workloads reach."""
+    return _answer(call)
+
+
+@behavior(SET, request=FirewallRuleRequest, response=FirewallResponse, changes=True)
+def firewall_set(call: Call, request: FirewallRuleRequest) -> FirewallResponse:
+    """Change how far the workloads of guests, of one site or of the own people reach."""
+    reach = "" if request.reach == AS_USUAL else request.reach
+    rule_change(
+        call.node, request.whom, reach=reach, allow=request.allow, withdraw=request.withdraw, by=call.invoker
+    )
+    return _answer(call)
+
+
+@behavior(ACCEPT, request=FirewallAcceptRequest, response=FirewallResponse, changes=True)
+def firewall_accept(call: Call, request: FirewallAcceptRequest) -> FirewallResponse:
+    """Let guests run and reach everything while the firewall does not hold, or withdraw that."""
+    failure_accept(call.node, accepted=request.accepted, by=call.invoker)
+    return _answer(call)
