@@ -17,7 +17,7 @@ from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.version.selectors import readable
 from node.firewall.addresses import is_local, resolved
 from node.firewall.rules.egress import Egress, Opening, Reach
-from node.firewall.rules.policy import egress_for
+from node.firewall.rules.policy import Rule, egress_for
 from node.firewall.selectors import rules_of, standing_of, subject_of
 from node.machine.services.ports import port_range
 from node.models import Node, Peer
@@ -45,20 +45,21 @@ class _Reaches:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        waived = not settings.FIREWALL or standing_of(node).waived_by_owner
-        self._rules = None if waived else rules_of(node)
 
     def of(self, deployment: Deployment) -> Egress:
-        ensemble = readable(deployment.version_id)
-        if ensemble is not None and ensemble.sealed and settings.FIREWALL:
-            given = Egress(Reach.NOTHING)
-        elif self._rules is None:
+        if not settings.FIREWALL:
             return Egress()
+        active = ACTIVE.filter(deployment=deployment, node__site="")
+        # Instances of several versions share the network during an update, and the stricter one counts.
+        versions = set(active.filter(node=self._node).values_list("version", flat=True))
+        if any(one and one.sealed for one in map(readable, versions or [deployment.version_id])):
+            given = Egress(Reach.NOTHING)
         else:
             given = egress_for(subject_of(deployment.owner), self._rules)
+            given = Egress() if standing_of(self._node).waived_by_owner else given
         if not given.guarded:
             return given
-        rows = list(ACTIVE.filter(deployment=deployment, node__site="").only("node", "ports", "spec"))
+        rows = list(active.only("node", "ports", "spec"))
         openings = (*given.openings, *self._on_this_site(rows), *self._on_other_sites(rows))
         return Egress(given.reach, tuple(dict.fromkeys(openings)))
 
@@ -86,6 +87,10 @@ class _Reaches:
             for pair in told_ports(map(str, row.workload.execution.params.get("environment") or ()))
         ]
         return told_openings(told, self._pooled, port_range()) if told else []
+
+    @cached_property
+    def _rules(self) -> dict[str, Rule]:
+        return rules_of(self._node)
 
     @cached_property
     def _own(self) -> dict[UUID, list[IPv4Address]]:

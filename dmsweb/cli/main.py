@@ -223,7 +223,8 @@ SECTIONS = {
     "Control": "stop start restart share cancel shutdown delete rm prune",
     "Use what runs": "exec cp open publish service-token forward",
     "Keep": "volume image images pull secret registry template",
-    "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow worker logger",
+    "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow firewall "
+    "worker logger",
     "Other sites": "invite join peers lending own-machines accept-site",
     "People and rights": "login logout user role team cap key audit",
     "Build on it": "behaviors actor test bench testbed",

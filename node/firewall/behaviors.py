@@ -46,7 +46,10 @@ class FirewallRuleRequest(OnNode):
         default_factory=list, alias="Allow", max_length=OPENINGS_MAX, description=f"Such as {EXAMPLES}."
     )
     withdraw: list[Address] = Field(
-        default_factory=list, alias="Withdraw", max_length=OPENINGS_MAX, description="Allowed addresses to close."
+        default_factory=list,
+        alias="Withdraw",
+        max_length=OPENINGS_MAX,
+        description="Allowed addresses to close.",
     )
 
 
@@ -68,7 +71,9 @@ class FirewallRuleItem(Message):
     reach: Reach = Field(alias="Reach")
     usual: bool = Field(alias="Usual", description="The owner has not set the reach.")
     allowed: list[str] = Field(alias="Allowed", description="The addresses of this rule.")
-    inherited: list[str] = Field(alias="Inherited", description="A site has these from the rule for all guests.")
+    inherited: list[str] = Field(
+        alias="Inherited", description="A site has these from the rule for all guests."
+    )
 
 
 class FirewallResponse(Message):
@@ -79,7 +84,9 @@ class FirewallResponse(Message):
     said: str = Field(alias="Detail", description="The state in words, with the cause of a failure.")
     effect: str = Field(alias="Effect", description="The consequence, if the firewall fails or is off.")
     hint: str = Field(alias="Hint", description="A way to mend a failure.")
-    accepted_by: str = Field(alias="AcceptedBy", description="This person lets work run in spite of a failure.")
+    accepted_by: str = Field(
+        alias="AcceptedBy", description="This person lets work run in spite of a failure."
+    )
     uncovered: list[str] = Field(
         alias="Uncovered", description="Ids of deployments that began without the firewall and still run."
     )

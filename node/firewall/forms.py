@@ -37,7 +37,11 @@ class RuleForm(BehaviorForm):
     def payload(self) -> dict[str, Any]:
         """Return the request for /dms/firewall/set."""
         data = self.cleaned_data
-        return {"For": data["whom"], "Reach": data["reach"] or None, "Allow": re.findall(r"[^,\s]+", data["allow"])}
+        return {
+            "For": data["whom"],
+            "Reach": data["reach"] or None,
+            "Allow": re.findall(r"[^,\s]+", data["allow"]),
+        }
 
     def field_for(self, reason: Reason) -> str | None:
         """Return the field of the member that a reason names."""

@@ -18,7 +18,7 @@ from node.firewall.rules.standing import Standing, State
 from node.machine.services.hardware import node_event
 from node.machine.signals import freed
 from node.models import FirewallRule, Node, Peer
-from node.peers.selectors.names import site_name
+from node.peers.selectors.names import site_name, told_apart
 from node.wake import node_queue, wake
 
 LOOK: Final = "workers.tasks.firewall.look"
@@ -104,7 +104,10 @@ def rule_change(
 
 def name_of(subject: str) -> str:
     """Return a subject of rules as people name it."""
-    return subject if subject in USUAL else site_name(subject)
+    if subject in USUAL:
+        return subject
+    name = site_name(subject)
+    return told_apart(name, subject) if name in USUAL else name
 
 
 def _changed(node: Node, text: str, by: Identity) -> None:

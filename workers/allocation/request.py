@@ -18,6 +18,7 @@ from deployments.ensemble.document import volume_document
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.starting import PRE_START
 from deployments.ensemble.model import AllocationSpec
+from deployments.firewall.selectors import egress_of
 from deployments.image.kept import image_ran, image_to_run
 from deployments.models import Allocation, Deployment
 from deployments.rights.rules import LACKS, Rights
@@ -28,6 +29,7 @@ from deployments.version.selectors import ensemble_in
 from node.allowance.rules import DEFAULT_RIGHTS
 from node.allowance.services import allowed_to, way_to
 from node.firewall.declining import WITH_NETWORK
+from node.firewall.rules.egress import Egress, Reach
 from node.workers.stopping import leave_if_stopping
 from workers.executors.base import (
     Cause,
@@ -68,8 +70,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     scripts = ensemble_in(allocation.version_id).scripts if spec.provision else {}
     allowances = allowed_to(allocation.node, allocation.owner)
     _refuse_forbidden(allocation, spec, allowances)
-    if ensemble_in(allocation.version_id).sealed and spec.executor in WITH_NETWORK:
-        raise ExecutorError(Cause.CONFINEMENT, "`egress: none` needs the firewall, which this node lacks")
+    joined = _joined(allocation, spec)
     last = time.monotonic() - PROGRESS_EVERY_S  # the claim has just begun
 
     def progress(text: str) -> None:
@@ -105,7 +106,8 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
         deployment_id=allocation.deployment_id,
-        network_of=_joined(allocation, spec),
+        network_of=joined.pk if joined else "",
+        egress=_egress(allocation, joined),
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
         owner_did=allocation.keeper,
@@ -149,15 +151,32 @@ def _rights_at_start(instance: Allocation) -> Rights:
     return rights
 
 
-def _joined(allocation: Allocation, spec: AllocationSpec) -> str:
+def _joined(allocation: Allocation, spec: AllocationSpec) -> Deployment | None:
     """Return the deployment whose network the allocation joins. It must be one of the same person."""
     other = str(spec.execution.params.get(DEPLOYMENT_NETWORK) or "")
+    if not other:
+        return None
     own = Deployment.objects.filter(owner=allocation.owner_id, person=allocation.deployment.person)
-    if other and not own.filter(pk=other).exists():
+    if (found := own.filter(pk=other).first()) is None:
         raise ExecutorError(
             Cause.CONFINEMENT, f"its owner has no deployment {other[:8]} here, whose network it joins"
         )
-    return other
+    return found
+
+
+def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
+    """Return the firewall of the network in which the allocation runs."""
+    if allocation.executor not in WITH_NETWORK:
+        return Egress()
+    egress = egress_of(joined or allocation.deployment, allocation.node)
+    if egress.reach is not Reach.NOTHING and ensemble_in(allocation.version_id).sealed:
+        why = "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
+        raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: none`, but {why}")
+    if egress.reach is Reach.NOTHING and not allocation.node.firewall:
+        raise ExecutorError(
+            Cause.CONFINEMENT, "it must have no way out, but this node has proved no firewall"
+        )
+    return egress
 
 
 def _refuse_forbidden(allocation: Allocation, spec: AllocationSpec, allowances: frozenset[str]) -> None:

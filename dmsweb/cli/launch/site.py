@@ -18,8 +18,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
-from dmsweb.launch.doctor import firewall
-from dmsweb.launch.doctor import examine
+from dmsweb.launch.doctor import examine, firewall
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of

@@ -93,13 +93,18 @@ def _call(session: Session, name: str, node: str, payload: Mapping[str, Any] | N
         if answer["Hint"]:
             out.line(f"  fix:    {answer['Hint']}")
         if answer["AcceptedBy"]:
-            out.line(f"{answer['AcceptedBy']} accepts that guests reach everything while the firewall does not hold")
+            out.line(
+                f"{answer['AcceptedBy']} accepts that guests reach everything while the firewall does not hold"
+            )
         elif answer["State"] == State.FAILS:
             out.line(f"to take their work all the same: {ACCEPT}" + (f" --node {node}" if node else ""))
         if answer["Uncovered"]:
             out.line(f"it does not cover {', '.join(key[:8] for key in answer['Uncovered'])}: {COVER}")
             out.line(f"{DMS} lending shows whose work that is")
-        rows = [[one["Name"], one["Reach"], ", ".join(one["Inherited"] + one["Allowed"])] for one in answer["Rules"]]
+        rows = [
+            [one["Name"], one["Reach"], ", ".join(one["Inherited"] + one["Allowed"])]
+            for one in answer["Rules"]
+        ]
         out.table(table(["work of", "reaches", "and also"], rows))
 
     session.show(answer, people)

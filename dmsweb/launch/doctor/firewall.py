@@ -21,5 +21,7 @@ def proved(answer: Mapping[str, Any]) -> Check:
         return Check(NAME, False, detail, effect, "; or ".join(filter(None, ways)))
     if answer["Uncovered"]:
         keys = ", ".join(key[:8] for key in answer["Uncovered"])
-        return Check(NAME, False, f"it does not cover {keys}", "that work reaches this machine and its network", COVER)
+        return Check(
+            NAME, False, f"it does not cover {keys}", "that work reaches this machine and its network", COVER
+        )
     return Check(NAME, True, detail)

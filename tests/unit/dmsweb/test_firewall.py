@@ -1,0 +1,142 @@
+"""The owner sees and sets the firewall: by behaviors, on its page, on the command line and with `doctor`."""
+
+from __future__ import annotations
+
+import pytest
+
+from capabilities.models import AuditEntry
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.main import run
+from dmsweb.launch.doctor.firewall import proved
+from node.actors import invocation
+from node.firewall.behaviors import ACCEPT, SET, STATUS
+from node.firewall.rules.egress import Proof
+from node.firewall.services import record
+from node.models import FirewallRule, Peer
+from tests.unit.deployments.firewall.guests import site
+
+pytestmark = pytest.mark.django_db
+BROKEN = Proof(False, "nft is missing", "apt install nftables")
+
+
+@pytest.fixture(autouse=True)
+def switched_on(settings):
+    settings.FIREWALL = True
+
+
+def ask(people, path, who="alice", **payload):
+    return invocation.invoke(identity=people.identity(who), path=path, payload=payload, source="rest").wire()
+
+
+def rules(answer):
+    return {one["Name"]: [one["Reach"], *one["Inherited"], *one["Allowed"]] for one in answer["Rules"]}
+
+
+def test_rules_are_set_shown_and_taken_back(people):
+    site("lab")
+    assert rules(ask(people, STATUS)) == {"own": ["everything"], "guests": ["internet"]}
+    ask(people, SET, Allow=["10.0.0.5/32:3128/TCP"])
+    shown = rules(ask(people, SET, For="lab", Allow=["10.1.0.0/16"]))
+    assert shown["lab"] == ["internet", "10.0.0.5:3128/tcp", "10.1.0.0/16"]
+    assert rules(ask(people, STATUS, "bob")) == {"own": ["everything"]}
+    assert rules(ask(people, SET, For="lab", Reach="nothing"))["lab"] == ["nothing", "10.1.0.0/16"]
+    ask(people, SET, For="lab", Reach="usual", Withdraw=["10.1.0.0/16"])
+    ask(people, SET, Withdraw=["10.0.0.5:3128/tcp"])
+    assert not FirewallRule.objects.exists()
+
+
+@pytest.mark.parametrize(
+    ("payload", "member", "said"),
+    [
+        ({"Allow": ["10.0.0.5", "printer"]}, "Allow", "'printer' is not an IPv4 address"),
+        ({"For": "nobody", "Reach": "nothing"}, "For", "no known site is called 'nobody'"),
+        ({"Reach": "nothing", "Withdraw": ["10.0.0.5"]}, "Withdraw", "does not allow 10.0.0.5 for guests"),
+    ],
+)
+def test_a_wrong_rule_changes_nothing_and_says_where(people, payload, member, said):
+    with pytest.raises(Refusal, match=said) as refused:
+        ask(people, SET, **payload)
+    assert [reason.path for reason in refused.value.reasons] == [member]
+    assert not FirewallRule.objects.exists()
+
+
+def test_a_site_gains_no_rule_by_calling_itself_own(people):
+    did = site("own").did
+    ask(people, SET, For="own", Allow=["10.0.0.5"])
+    answer = ask(people, SET, For=did, Allow=["10.0.0.6"])
+    assert [(one["Reach"], one["Allowed"]) for one in answer["Rules"] if one["For"] == did] == [
+        ("internet", ["10.0.0.6"])
+    ]
+    assert len({one["Name"] for one in answer["Rules"]}) == 3
+
+
+def test_the_rule_of_a_forgotten_site_can_be_removed(people):
+    did = site("lab").did
+    ask(people, SET, For="lab", Reach="everything")
+    Peer.objects.all().delete()
+    assert list(rules(ask(people, SET, For=did, Reach="usual"))) == ["own", "guests"]
+
+
+def test_changes_are_in_the_audit_log(people):
+    ask(people, SET, Reach="nothing")
+    ask(people, ACCEPT, GuestsReachEverything=True)
+    rule, accepted = AuditEntry.objects.filter(path__startswith="/dms/firewall/").order_by("pk")
+    assert rule.changes[0]["after"]["reach"] == "nothing"
+    assert accepted.changes[0]["after"] == {"firewall_waived_by": "alice"}
+
+
+def test_doctor_says_why_it_fails_and_what_it_does_not_cover(people):
+    record(people.node, Proof(True))
+    assert proved(ask(people, STATUS)).ok
+    record(people.node, Proof(True, uncovered=("ab" * 32,)))
+    assert proved(ask(people, STATUS)).detail == "it does not cover abababab"
+    record(people.node, BROKEN)
+    check = proved(ask(people, STATUS))
+    assert (check.ok, check.detail) == (False, "the firewall does not hold: nft is missing")
+    assert check.hint.startswith("apt install nftables; or accept the risk: ./dms firewall accept")
+    check = proved(ask(people, ACCEPT, GuestsReachEverything=True))
+    assert (check.ok, check.cost) == (False, "guests reach this machine and its network")
+
+
+def test_the_page_changes_rules_for_admins_only(people):
+    path, alice = f"/nodes/{people.node.pk}/firewall/", people.client("alice")
+    wrong = alice.post(path, {"whom": "guests", "allow": "10.0.0.5, <b>"})
+    assert (wrong.status_code, list(wrong.context["form"].errors)) == (422, ["allow"])
+    assert b"<b>" not in wrong.content
+    sent = {"whom": "guests", "reach": "nothing", "allow": "10.0.0.5, 10.0.0.6:80"}
+    assert people.client("bob").post(path, sent).status_code == 403
+    assert b"Withdraw 10.0.0.6:80" in alice.post(path, sent, follow=True).content
+    assert b"10.0.0.6" not in people.client("bob").get(path).content
+    alice.post(path, {"whom": "guests", "withdraw": "10.0.0.5"})
+    assert list(FirewallRule.objects.values_list("reach", "allowed")) == [("nothing", ["10.0.0.6:80"])]
+
+
+def test_the_page_accepts_a_failure_only_with_the_sentence_ticked(people):
+    path, alice = f"/nodes/{people.node.pk}/firewall/", people.client("alice")
+    record(people.node, BROKEN)
+    assert b"declines containers" in alice.post(path, {"accept": "1"}, follow=True).content
+    assert b"alice accepts" in alice.post(path, {"accept": "1", "understood": "1"}, follow=True).content
+    assert b"declines containers" in alice.post(path, {"accept": "0"}, follow=True).content
+
+
+def test_the_pages_of_the_machine_tell_of_uncovered_guests(people):
+    record(people.node, Proof(True, uncovered=("ab" * 32,)))
+    alice = people.client("alice")
+    assert b"does not cover 1 deployment." in alice.get(f"/nodes/{people.node.pk}/").content
+    assert f'href="/deployments/{"ab" * 32}/"' in alice.get(f"/nodes/{people.node.pk}/firewall/").text
+
+
+def test_the_commands_change_the_rules_and_accept_only_in_so_many_words(people, monkeypatch, capsys):
+    monkeypatch.setattr(Session, "call", lambda _, path, payload: ask(people, path, **payload))
+    record(people.node, BROKEN)
+    assert run(["firewall", "allow", "10.0.0.5", "10.0.0.6"]) == 0
+    assert run(["firewall", "withdraw", "10.0.0.6"]) == 0
+    assert run(["firewall", "reach", "nothing", "--for", "own"]) == 0
+    assert run(["firewall", "accept"]) != 0
+    assert ask(people, STATUS)["AcceptedBy"] == ""
+    assert run(["firewall", "accept", "--guests-reach-everything"]) == 0
+    assert rules(ask(people, STATUS)) == {"own": ["nothing"], "guests": ["internet", "10.0.0.5"]}
+    capsys.readouterr()
+    assert run(["firewall", "status"]) == 0
+    assert "alice accepts that guests reach everything" in capsys.readouterr().out
