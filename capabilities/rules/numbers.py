@@ -350,6 +350,11 @@ class Numbers(BidNumbers):
     image_build_s: float = 3_600.0  # for the build of an image on its node
     image_failure_kept_s: float = 86_400.0  # for the reason of a pull that failed
     executors_check_s: float = 30.0
+    firewall_keep_s: float = 2.0  # the watchman compares the table with its rules so often
+    firewall_answer_s: float = 20.0  # for a command to the watchman
+    firewall_look_s: float = 5.0
+    firewall_proof_s: float = 1_800.0
+    firewall_retry_s: float = 60.0  # between two proofs of a firewall that does not hold
     executor_outage_s: float = 120.0  # new deployments wait so long for an engine that has just stopped
     stats_timeout_s: float = 3.0  # for one request to an engine
     stats_asked_at_once: int = 8

@@ -14,6 +14,7 @@ from docker import DockerClient
 from tests.support import services
 from workers.executors.base import Execution, ExecutionRequest, ExecutorError, State
 from workers.executors.docker import DockerExecutor
+from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.images.base_files import machine_layer
 
@@ -29,11 +30,11 @@ def wait_for(look: Callable[[], T], what: str, wait_s: float = WAIT_S) -> T:
 class Rig:
     """One node: its executor, its DID and its home."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, engine: Engine | None = None, bind_address: str = "127.0.0.1") -> None:
         self.home = home
         self.node = f"did:key:test-{uuid.uuid4().hex}"
         self.deployment = uuid.uuid4().hex
-        self.docker = DockerExecutor(self.node, home, bind_address="127.0.0.1")
+        self.docker = DockerExecutor(self.node, home, engine=engine, bind_address=bind_address)
         self.notes: list[str] = []
 
     def request(

@@ -333,6 +333,9 @@ class Executor(Protocol):
     def deployments(self, node_did: str) -> list[str]:
         """Return the node's deployments for which a shared resource, such as a network, still exists."""
 
+    def guard(self, deployment_id: str, egress: Egress) -> None:
+        """Say how far the deployment gets, before its networks are made. `start` does so, too."""
+
     def prepare_deployment(self, deployment_id: str) -> None:
         """Create what the deployment's executions will share, such as a network. `start` does so, too, if need be."""
 

@@ -11,6 +11,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
 from deployments.secret.rules.masking import Covers
+from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import (
     Cause,
@@ -65,6 +66,9 @@ class Defaults(Executor):
     def deployments(self, node_did: str) -> list[str]:
         """Return nothing, because the executions share nothing."""
         return []
+
+    def guard(self, deployment_id: str, egress: Egress) -> None:
+        """Do nothing, because the executions have no network."""
 
     def prepare_deployment(self, deployment_id: str) -> None:
         """Do nothing, because the executions share nothing."""

@@ -24,6 +24,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.secret.rules.masking import Covers
+from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
 from workers.executors.base import (
     EXECUTOR,
@@ -45,6 +46,7 @@ from workers.executors.docker.causes import Causes
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Console, Input
+from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.hooks.rules import request_for
 from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
 from workers.executors.docker.images import pull
@@ -58,7 +60,6 @@ from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
 from workers.executors.docker.names.keeper import Keeper
 from workers.executors.docker.names.tool import Tool
-from workers.executors.docker.network import Networks
 from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
 from workers.executors.docker.rules import container as spec
@@ -101,13 +102,14 @@ class DockerExecutor(Defaults):
         self._image_lock = home / "run" / "base-image.lock"
         self._private = Private(home / "work" / "images")
         self.stock = Stock(self._engine, node_did, self._private)
-        self._networks = Networks(self._engine, node_did, home)
+        self.firewall = Firewall(self._engine, node_did, home)
+        self._networks = self.firewall.networks
         self._names = Keeper(self._engine, self._networks, node_did, home, bind_address=bind_address)
         self._tunnels = Tunnels(self._engine, Tool(self._engine, node_did, self._image_lock))
         self._built = home / "work" / "built"
         self._images = Images(
             self._engine,
-            self._networks,
+            self.firewall,
             home,
             self._private,
             own=self.own_image,
@@ -174,6 +176,7 @@ class DockerExecutor(Defaults):
             self._engine.demand(LINKS)
         if any(mount.subpath for mount in request.mounts):
             self._engine.demand(SUBPATHS)
+        self.firewall.admit(request)
 
     def _before_start(
         self, request: ExecutionRequest, image: Mapping[str, Any], log: BuildLog, container: str
@@ -201,7 +204,7 @@ class DockerExecutor(Defaults):
             record=before_start,
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
-            seat=partial(self._names.seat, request),
+            seat=partial(self.firewall.seat, request, self._names.seat),
         )
         launch.run()
 
@@ -364,23 +367,29 @@ class DockerExecutor(Defaults):
         self._meter.forget(execution_id)
         self._subpaths.remove()
 
+    def guard(self, deployment_id: str, egress: Egress) -> None:
+        """Give the deployment's networks this egress."""
+        self.firewall.guard(deployment_id, egress)
+
     def prepare_deployment(self, deployment_id: str) -> None:
-        """Create the deployment's network. The engine needs a tenth of a second for it."""
-        self._networks.ensure(deployment_id)
+        """Create the deployment's network, with its rules. The engine needs a tenth of a second for it."""
+        self.firewall.cover(deployment_id, [self._networks.ensure(deployment_id)])
 
     def stand_by(self, *, wanted: bool) -> None:
         """Have a network ready for the next deployment, or remove it."""
-        self._networks.stand_by(wanted=wanted)
+        self.firewall.stand_by(wanted=wanted)
 
     def remove_deployment(self, deployment_id: str, kept: Sequence[str] = ()) -> None:
         """Remove the deployment's networks, and its containers but the `kept`. ExecutorError while some run."""
         self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
         self._names.clear(deployment_id)
+        self.firewall.forget(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
-        """Return the ids of the deployments that still have a network or a preparation here."""
-        return list(dict.fromkeys([*self._networks.deployments(node_did), *self._preparations.deployments()]))
+        """Return the ids of the deployments that still have a network, an egress or a preparation here."""
+        stored = (*self._preparations.deployments(), *self.firewall.deployments())
+        return list(dict.fromkeys([*self._networks.deployments(node_did), *stored]))
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False

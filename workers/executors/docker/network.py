@@ -13,7 +13,7 @@ import hashlib
 import json
 import os
 import uuid
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from ipaddress import IPv4Network
@@ -24,6 +24,7 @@ from docker.types import IPAMConfig, IPAMPool
 
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
+from workers.executors.docker.firewall.bridges import latch
 from workers.executors.docker.names.routes import needed_here
 from workers.executors.docker.names.subnets import POOL_VARIABLE, Subnets, halves
 
@@ -32,6 +33,11 @@ TRIES = 5
 SUBNET_TAKEN = ("overlaps", "already used")
 IN_USE = ("active endpoints", "network is being used")
 SPARE = "spare-"
+# The label of a usual network that was made for the firewall begins with this. It serves only guarded deployments.
+GUARDED = f"{SPARE}guarded-"
+# Labels: the key of a network that an ensemble names, and the mark of the one in which the firewall is tested.
+NETWORK = f"{LABEL}.network"
+PROOF = f"{LABEL}.proof"
 # The most empty networks that a busy node keeps. Each has rules in the machine's firewall.
 UNUSED_MAX = 8
 
@@ -59,6 +65,10 @@ class Assignments:
 
     unused: list[str] = field(default_factory=list)
     taken: dict[str, str] = field(default_factory=dict)
+
+    def spares(self, *, guarded: bool) -> list[str]:
+        """Return the unused networks of one kind."""
+        return [label for label in self.unused if is_guarded(label) == guarded]
 
 
 class AssignmentsFile:
@@ -100,34 +110,53 @@ class AssignmentsFile:
                 raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error
 
 
-def _new_label() -> str:
-    return f"{SPARE}{uuid.uuid4().hex[:12]}"
+def _new_label(*, guarded: bool = False) -> str:
+    return f"{GUARDED if guarded else SPARE}{uuid.uuid4().hex[:12]}"
+
+
+def is_guarded(label: str) -> bool:
+    """Say whether the usual network with this label was made for the firewall."""
+    return label.startswith(GUARDED)
 
 
 class Networks:
     """The networks of one node. It remembers which ones exist, until a start proves otherwise.
 
-    `home` is DMS_HOME.
+    `home` is DMS_HOME. `guarded` says whether a deployment needs the firewall.
     """
 
-    def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
+    def __init__(
+        self, engine: Engine, node_did: str, home: Path, guarded: Callable[[str], bool] = lambda _: False
+    ) -> None:
         self._engine = engine
+        self._guarded = guarded
         self._node_did = node_did
         self._turn = home / "run" / "docker-network.create.lock"
         self._file = AssignmentsFile(home / "work" / "networks.json", home / "run" / "docker-network.lock")
-        self._used = False  # whether a deployment has needed a network since the last `stand_by`
+        self._used: set[bool] = set()  # the kinds, guarded or not, needed since the last `stand_by`
         self._keeps = True  # whether the next deployments may have the networks of ended ones
         self._known: set[str] = set()
         self._subnets = Subnets(engine, self._probe, needed_here)
 
     def name(self, deployment_id: str) -> str:
         """Return the name of the deployment's network, whether it exists or not."""
-        return self._named(self._label(deployment_id))
+        return self.named(self._label(deployment_id))
 
     def _label(self, deployment_id: str) -> str:
         return self._file.read().taken.get(deployment_id, deployment_id)
 
-    def _named(self, label: str) -> str:
+    def born_guarded(self, deployment_id: str) -> bool:
+        """Say whether the deployment's network was made for the firewall."""
+        return is_guarded(self._label(deployment_id))
+
+    def holders(self) -> dict[str, str]:
+        """Return the deployments by the labels of their usual networks."""
+        if self._file.lost:
+            self.deployments(self._node_did)
+        return {label: deployment_id for deployment_id, label in self._file.read().taken.items()}
+
+    def named(self, label: str) -> str:
+        """Return the name of the usual network with this label."""
         return network_name(self._node_did, label)
 
     def ensure(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
@@ -135,7 +164,8 @@ class Networks:
 
         A deployment over several machines gets a new one with the `planned` subnet, if that is free.
         """
-        self._used = self._keeps = True
+        self._keeps = True
+        self._used.add(self._guarded(deployment_id))
         if self._file.lost:
             self.deployments(self._node_did)  # finds out whose the networks are
         if (name := self.name(deployment_id)) in self._known:
@@ -146,52 +176,65 @@ class Networks:
                 return name
             if planned:
                 with locked(self._turn):
-                    return self._named(self._make(deployment_id, planned))
+                    return self.named(self._make(deployment_id, planned))
             if label := self._take(deployment_id):
-                return self._named(label)
+                return self.named(label)
             # Deployments wait for their turn here and not in the engine, because a network may become free meanwhile.
             with locked(self._turn):
-                return self._named(self._take(deployment_id) or self._make(deployment_id))
+                return self.named(self._take(deployment_id) or self._make(deployment_id))
 
     def _take(self, deployment_id: str) -> str:
         """Return the label of the deployment's network, which may be an unused one; nothing if it has to be made."""
+        guarded = self._guarded(deployment_id)
         with self._file.changing() as networks:
-            if networks.unused and deployment_id not in networks.taken:
-                networks.taken[deployment_id] = networks.unused.pop()
-                self._known.add(self._named(networks.taken[deployment_id]))
+            if (fitting := networks.spares(guarded=guarded)) and deployment_id not in networks.taken:
+                networks.unused.remove(fitting[-1])
+                networks.taken[deployment_id] = fitting[-1]
+                self._known.add(self.named(networks.taken[deployment_id]))
             label = networks.taken.get(deployment_id, "")
-            return label if self._named(label) in self._known else ""
+            return label if self.named(label) in self._known else ""
 
     def _make(self, deployment_id: str, planned: IPv4Network | None = None) -> str:
         """Create the deployment's network and return its label."""
         # The file comes first, because the sweep removes a network that belongs to nobody.
         with self._file.changing() as networks:
-            label = networks.taken.setdefault(deployment_id, _new_label())
+            label = networks.taken.setdefault(deployment_id, _new_label(guarded=self._guarded(deployment_id)))
         self._create(label, planned)
-        self._known.add(self._named(label))
+        self._known.add(self.named(label))
         return label
 
     def forget(self, deployment_id: str) -> None:
         """Forget that the network exists, so that the next `ensure` asks the engine."""
         self._known.discard(self.name(deployment_id))
 
-    def stand_by(self, *, wanted: bool) -> None:
-        """Have one unused network if a deployment has needed one lately, and none if it is not `wanted`."""
+    def stand_by(self, *, wanted: bool) -> bool:
+        """Have one unused network of each kind that a deployment has needed lately, and none if it is not `wanted`.
+
+        Return whether a guarded one has come or gone.
+        """
         # If the engine cannot create one, the next deployment leads here again.
-        used, self._used = self._used, False
+        used, self._used = self._used, set()
         self._keeps = wanted
-        unused, most = self._file.read().unused, int(wanted)
+        self._stand_by(int(wanted), needed=False in used, guarded=False)
+        return self._stand_by(int(wanted), needed=True in used, guarded=True)
+
+    def _stand_by(self, most: int, *, needed: bool, guarded: bool) -> bool:
+        unused = self._file.read().spares(guarded=guarded)
         if len(unused) > most:
             with self._file.changing() as networks:
-                networks.unused, surplus = networks.unused[:most], networks.unused[most:]
+                surplus = networks.spares(guarded=guarded)[most:]
+                networks.unused = [label for label in networks.unused if label not in surplus]
             for label in surplus:
                 self.remove(label)
-        elif wanted and used and not unused:
-            label = _new_label()
-            with locked(self._turn), self._engine.errors("making a network for the next deployment"):
-                self._create(label)
-            if not self._offer(label):
-                self.remove(label)
+            return True
+        if not most or not needed or unused:
+            return False
+        label = _new_label(guarded=guarded)
+        with locked(self._turn), self._engine.errors("making a network for the next deployment"):
+            self._create(label)
+        if not self._offer(label):
+            self.remove(label)
+        return True
 
     def _offer(self, label: str) -> bool:
         """Let the next deployment have an empty network. Return False if there are enough."""
@@ -209,7 +252,7 @@ class Networks:
                 )
             # First of all: a container that is created later finds that its deployment has another network by now.
             del networks.taken[deployment_id]
-        if self.is_empty(self._named(label)) and self._offer(label):
+        if self.is_empty(self.named(label)) and self._offer(label):
             return True
         with self._file.changing() as networks:
             networks.taken.setdefault(deployment_id, label)
@@ -226,7 +269,7 @@ class Networks:
     def remove(self, deployment_id: str) -> None:
         """Remove the deployment's network. Harmless when it is gone; ExecutorError while executions use it."""
         label = self._label(deployment_id)
-        name = self._named(label)
+        name = self.named(label)
         with self._engine.errors("removing the deployment's network"):
             if label != deployment_id and self._keeps and self._keep(deployment_id, label):
                 return
@@ -251,7 +294,7 @@ class Networks:
     def give_up(self, name: str) -> bool:
         """Remove the network with this name if it waits for the next deployment. Return whether it did."""
         with self._file.changing() as networks:
-            label = next((one for one in networks.unused if self._named(one) == name), "")
+            label = next((one for one in networks.unused if self.named(one) == name), "")
             networks.unused = [one for one in networks.unused if one != label]
         if label:
             self.remove(label)
@@ -281,7 +324,7 @@ class Networks:
             networks = self._file.read()
             known = {*networks.unused, *networks.taken.values()}
             unknown = [label for label in labels if label.startswith(SPARE) and label not in known]
-            users = {user: label for label in unknown if (user := self._user(self._named(label)))}
+            users = {user: label for label in unknown if (user := self._user(self.named(label)))}
         if users or self._file.lost:
             with self._file.changing() as networks:
                 networks.taken = users | networks.taken
@@ -334,11 +377,11 @@ class Networks:
 
     def _create(self, label: str, planned: IPv4Network | None = None) -> None:
         """Create a usual network unless it exists. The caller has the turn."""
-        self._create_anywhere(self._named(label), {f"{LABEL}.deployment": label}, planned)
+        self._create_anywhere(self.named(label), {f"{LABEL}.deployment": label}, planned)
 
     def _probe(self) -> str:
         label = _new_label()
-        return self._created(self._named(label), {f"{LABEL}.deployment": label}, None)
+        return self._created(self.named(label), {f"{LABEL}.deployment": label}, None)
 
     def _create_anywhere(
         self, name: str, labels: Mapping[str, str], planned: IPv4Network | None, *, internal: bool = False
@@ -362,10 +405,14 @@ class Networks:
         self, name: str, labels: Mapping[str, str], pool: IPAMPool | None, *, internal: bool = False
     ) -> str:
         """Create a network unless one has its name. Return its id, or that name."""
+        whose = labels.get(f"{LABEL}.deployment", "")
+        guarded = is_guarded(whose) or PROOF in labels or (NETWORK in labels and self._guarded(whose))
+        options = latch(self._engine, self._node_did, name, pool) if guarded and pool else None
         try:
             made = self._engine.client().create_network(
                 name,
                 driver="bridge",
+                options=options,
                 labels={f"{LABEL}.node": self._node_did, **labels},
                 check_duplicate=True,
                 ipam=IPAMConfig(pool_configs=[pool]) if pool else None,

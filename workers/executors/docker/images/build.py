@@ -24,6 +24,7 @@ from deployments.image.rules import ALWAYS, Ran, image_of, sources_of
 from deployments.secret.rules.registries import registry_of
 from workers.executors.base import BUILDING, Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.images import records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.build_log import BuildLog
@@ -31,7 +32,6 @@ from workers.executors.docker.images.building.files import Files
 from workers.executors.docker.images.checks import look
 from workers.executors.docker.images.steps import Steps
 from workers.executors.docker.images.workbench import Workbench, forget_unused
-from workers.executors.docker.network import Networks
 from workers.executors.docker.rules.dockerfile import Unbuildable
 
 WAIT_S: Final = 0.5
@@ -44,10 +44,10 @@ class Builder:
     """Builds the images of one node."""
 
     def __init__(
-        self, engine: Engine, networks: Networks, home: Path, private: Private, obtain: Obtain
+        self, engine: Engine, firewall: Firewall, home: Path, private: Private, obtain: Obtain
     ) -> None:
         self._engine = engine
-        self._networks = networks
+        self._firewall = firewall
         self._home = home
         self._private = private
         self._obtain = obtain
@@ -97,7 +97,7 @@ class Builder:
 
         path = str(build.get("dockerfile") or DOCKERFILE)
         began = time.time()
-        bench = Workbench(self._engine, self._networks, self._home, request, context, log)
+        bench = Workbench(self._engine, self._firewall, self._home, request, context, log)
         files = Files(self._engine, self._home, request, context, bench)
         steps = Steps(bench, files, request, "/".join(self._engine.platform), resolve)
         try:

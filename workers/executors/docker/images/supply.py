@@ -11,6 +11,7 @@ from deployments.ensemble.members.container import BUILD
 from deployments.image.rules import ALWAYS, NEVER, Ran, sources_of
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
+from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.images import records
 from workers.executors.docker.images.access import Private
 from workers.executors.docker.images.base import REPOSITORY
@@ -18,7 +19,6 @@ from workers.executors.docker.images.build import Builder
 from workers.executors.docker.images.build_log import BuildLog
 from workers.executors.docker.images.checks import look, ready
 from workers.executors.docker.images.platforms import chosen
-from workers.executors.docker.network import Networks
 
 
 class Images:
@@ -27,7 +27,7 @@ class Images:
     def __init__(
         self,
         engine: Engine,
-        networks: Networks,
+        firewall: Firewall,
         home: Path,
         private: Private,
         *,
@@ -36,7 +36,7 @@ class Images:
     ) -> None:
         self._engine = engine
         self._private = private
-        self._builder = Builder(engine, networks, home, private, self._base)
+        self._builder = Builder(engine, firewall, home, private, self._base)
         self._own = own
         self._make_own = make_own
         self._own_checked = False

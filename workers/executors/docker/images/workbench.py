@@ -32,12 +32,12 @@ from node.workers.stopping import leave_if_stopping
 from workers.executors.base import BUILDING, Cause, Context, ExecutionRequest, ExecutorError
 from workers.executors.docker import logs
 from workers.executors.docker.engine import FULL_HINT, Engine, words
+from workers.executors.docker.firewall.firewall import Firewall
 from workers.executors.docker.images.build_log import BuildLog
 from workers.executors.docker.images.building.layer import Layer, enclosed
 from workers.executors.docker.images.building.watch import WATCH_S, Watch
 from workers.executors.docker.images.exchange import asked
 from workers.executors.docker.images.rules import FULL
-from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules import dockerfile as rules
 from workers.executors.docker.rules.limits import refused, without
@@ -85,7 +85,7 @@ class Workbench:
     def __init__(
         self,
         engine: Engine,
-        networks: Networks,
+        firewall: Firewall,
         home: Path,
         request: ExecutionRequest,
         context: Context,
@@ -93,7 +93,7 @@ class Workbench:
     ) -> None:
         self.made: list[str] = []
         self._engine = engine
-        self._networks = networks
+        self._firewall = firewall
         self._home = home
         self._request = request
         self._build: Mapping[str, Any] = request.params[BUILD]
@@ -265,7 +265,7 @@ class Workbench:
     def _network(self) -> str:
         """Return the network of a command. `refuse_unconfined` has checked whether the owner may have the host's."""
         said = str(self._build.get("network") or "")
-        return said if said in (NO_NETWORK, HOST) else self._networks.ensure(self._request.deployment_id)
+        return said if said in (NO_NETWORK, HOST) else self._firewall.network(self._request)
 
     def _document(self, image: str, command: Sequence[str], network: str) -> dict[str, Any]:
         """Return the engine's document of the container: like that of the allocation, but without what it offers."""

@@ -20,10 +20,9 @@ from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.names import routes
 from workers.executors.docker.names.subnets import subnets_of
-from workers.executors.docker.network import SUBNET_TAKEN, Networks, network_name
+from workers.executors.docker.network import NETWORK, SUBNET_TAKEN, Networks, network_name
 
-# Labels: the `Network.key`, and in a subnet of the ensemble's choice the addresses that the node gives out.
-NETWORK: Final = f"{LABEL}.network"
+# A label: in a subnet of the ensemble's choice, the addresses that the node gives out.
 RANGE: Final = f"{LABEL}.addresses"
 # The network of a deployment that has just been replaced goes within this time.
 LEAVING_S, LOOK_S = 20.0, 0.25

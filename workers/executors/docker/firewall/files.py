@@ -1,0 +1,101 @@
+"""The files in which all processes of a node find the egress of each deployment, and what the table holds now."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from ipaddress import IPv4Network
+from pathlib import Path
+from typing import Any
+
+from node.firewall.rules.egress import Egress, Opening, Reach
+from workers.executors.base import Cause, ExecutorError
+
+
+@dataclass(frozen=True, slots=True)
+class Order:
+    """The egress of a deployment. One that is `spared` began before the firewall existed, and goes on without it."""
+
+    egress: Egress
+    spared: bool = False
+
+    @property
+    def applied(self) -> Egress:
+        """The egress that the table gives it."""
+        return Egress() if self.spared or not self.egress.guarded else self.egress
+
+
+@dataclass(frozen=True, slots=True)
+class Loaded:
+    """The table that a `shift` of the watchman keeps: a digest of its rules, and one of each network by its name."""
+
+    shift: str = ""
+    digest: str = ""
+    networks: Mapping[str, str] = field(default_factory=dict)
+
+
+class Files:
+    """The firewall's files in `folder`. A damaged file counts as missing."""
+
+    def __init__(self, folder: Path) -> None:
+        self._orders = folder / "deployments"
+        self._loaded = folder / "loaded.json"
+
+    def order(self, deployment_id: str) -> Order | None:
+        """Return the order of a deployment."""
+        with suppress(FileNotFoundError, ValueError, KeyError, TypeError):
+            stored = json.loads((self._orders / deployment_id).read_text())
+            openings = (
+                Opening(IPv4Network(one["addresses"]), one["port"], one["protocol"])
+                for one in stored["egress"]["openings"]
+            )
+            return Order(Egress(Reach(stored["egress"]["reach"]), tuple(openings)), stored["spared"])
+        return None
+
+    def put(self, deployment_id: str, order: Order) -> None:
+        """Store the order of a deployment."""
+        self._write(self._orders / deployment_id, asdict(order))
+
+    def drop(self, deployment_id: str) -> None:
+        """Forget the order of a deployment."""
+        (self._orders / deployment_id).unlink(missing_ok=True)
+
+    def deployments(self) -> list[str]:
+        """Return the deployments that have an order."""
+        return [file.name for file in self._orders.glob("*")]
+
+    def loaded(self) -> Loaded | None:
+        """Return what the table holds; None if the node has none."""
+        try:
+            return Loaded(**json.loads(self._loaded.read_text()))
+        except FileNotFoundError:
+            return None
+        except (ValueError, TypeError):
+            return Loaded()
+
+    def note(self, loaded: Loaded | None) -> None:
+        """Store what the table holds."""
+        if loaded is None:
+            self._loaded.unlink(missing_ok=True)
+        else:
+            self._write(self._loaded, asdict(loaded))
+
+    def doubt(self) -> None:
+        """Say that there may be a table with unknown rules. This needs no room on the disk."""
+        self._loaded.parent.mkdir(parents=True, exist_ok=True)
+        self._loaded.write_bytes(b"")
+
+    def _write(self, file: Path, document: Mapping[str, Any]) -> None:
+        temporary = self._loaded.with_name(f"{uuid.uuid4().hex}.new")
+        try:
+            file.parent.mkdir(parents=True, exist_ok=True)
+            temporary.write_text(json.dumps(document, default=str))
+            temporary.replace(file)
+        except OSError as error:
+            with suppress(OSError):
+                temporary.unlink()
+            detail = f"the node could not store a file of its firewall: {error}"
+            raise ExecutorError(Cause.START_FAILED, detail, transient=True) from error

@@ -1,0 +1,175 @@
+"""Writes the node's table in the language of nftables, and finds in a machine's listings what the table must close."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import re
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network, collapse_addresses
+from typing import Final
+
+from node.firewall.rules.egress import Egress, Opening, Reach
+
+# Private, shared, loopback, link-local and reserved addresses. None of them is a part of the internet.
+NOT_PUBLIC: Final = tuple(
+    IPv4Network(one)
+    for one in (
+        *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16"),
+        *("172.16.0.0/12", "192.0.0.0/24", "192.168.0.0/16", "198.18.0.0/15", "224.0.0.0/3"),
+    )
+)
+# A wider route is a way out, such as the two halves with which a VPN covers the default route.
+WIDEST: Final = 8
+COUNTER: Final = "proof"
+_ADDRESS = r"\d{1,3}(?:\.\d{1,3}){3}"
+_ON_LINK = re.compile(rf"\b(?:inet|peer|via) ({_ADDRESS}(?:/\d+)?)")
+_DIRECT_ROUTE = re.compile(rf"^({_ADDRESS}(?:/\d+)?) dev ", re.MULTILINE)
+_HELD = re.compile(rf"^\d+: (\S+)\s+inet ({_ADDRESS}/\d+)", re.MULTILINE)
+_SERVER = re.compile(rf"^nameserver\s+({_ADDRESS})\b", re.MULTILINE)
+_INTERFACE = re.compile(r"[\w.-]{1,15}", re.ASCII)
+
+
+def _letters(text: str, count: int) -> str:
+    return base64.b32encode(hashlib.sha256(text.encode()).digest()).decode().lower()[:count]
+
+
+def table_of(node_did: str) -> str:
+    """Return the name of a node's table. Several nodes may share a machine."""
+    return f"dms_{_letters(node_did, 5)}"
+
+
+def prefix_of(node_did: str) -> str:
+    """Return the beginning of the names of a node's guarded bridges."""
+    return f"dms-{_letters(node_did, 5)}"
+
+
+def interface_of(node_did: str, network: str) -> str:
+    """Return the name of the bridge of a guarded network. The kernel allows 15 characters."""
+    return prefix_of(node_did) + _letters(network, 6)
+
+
+@dataclass(frozen=True, slots=True)
+class Guarded:
+    """A network in the table. `gateway` is the address with its prefix length if the bridge is born without it."""
+
+    network_id: str
+    interface: str
+    egress: Egress
+    gateway: str = ""
+    # The table counts what it refuses to this bridge.
+    counted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """The addresses that guests must not reach from this machine, and the name servers that they need."""
+
+    closed: tuple[IPv4Network, ...] = NOT_PUBLIC
+    name_servers: tuple[IPv4Address, ...] = ()
+
+
+def surroundings_in(listings: str, links: Iterable[IPv4Network] = ()) -> Surroundings:
+    """Read the output of `ip -o address` and `ip -o route`, and the text of resolv.conf. `links` are closed, too."""
+    near, servers = list(links), set[IPv4Address]()
+    for text in (*_ON_LINK.findall(listings), *_DIRECT_ROUTE.findall(listings)):
+        with suppress(ValueError):
+            near += IPv4Network(text.partition("/")[0]), IPv4Network(text, strict=False)
+    for text in _SERVER.findall(listings):
+        with suppress(ValueError):
+            servers.add(IPv4Address(text))
+    closed = collapse_addresses([*NOT_PUBLIC, *(one for one in near if one.prefixlen >= WIDEST)])
+    return Surroundings(tuple(closed), tuple(sorted(one for one in servers if not one.is_loopback)))
+
+
+def latched(bridges: Iterable[Guarded], listings: str) -> list[Guarded]:
+    """Return the bridges that lack their gateway address in the output of `ip -o address`."""
+    held = set(_HELD.findall(listings))
+    return [one for one in bridges if one.gateway and (one.interface, one.gateway) not in held]
+
+
+def _opening(opening: Opening) -> str:
+    protocol = opening.protocol if opening.protocol in ("tcp", "udp") else "{ tcp, udp }"
+    narrower = f" meta l4proto {protocol}" if opening.port or opening.protocol else ""
+    port = f" th dport {opening.port:d}" if opening.port else ""
+    return f"ip daddr {opening.addresses}{narrower}{port} accept"
+
+
+def _quoted(interface: str) -> str:
+    if not _INTERFACE.fullmatch(interface):
+        raise ValueError(f"{interface!r} is not the name of an interface")
+    return f'"{interface}"'
+
+
+def _for(bridges: Iterable[Guarded], rule: str) -> list[str]:
+    """Return a rule for the packets of some bridges; none without a bridge."""
+    names = ", ".join(sorted(_quoted(one.interface) for one in bridges))
+    return [f"iifname {{ {names} }} {rule}"] if names else []
+
+
+def ruleset(
+    node_did: str,
+    bridges: Sequence[Guarded],
+    around: Surroundings,
+    *,
+    gateway_resolves: bool = False,
+    rejects: bool = True,
+) -> str:
+    """Return the commands that replace the table in one transaction, so that no packet finds it half made.
+
+    A bridge with the node's prefix that is not among `bridges` reaches only the internet. Podman's name server is at
+    the gateway: `gateway_resolves`. Kernels before 5.11 cannot answer a refused packet this early: not `rejects`.
+    """
+    table, own = f"inet {table_of(node_did)}", prefix_of(node_did)
+    bridges = sorted(bridges, key=lambda one: one.interface)
+    others = [one for one in bridges if not one.interface.startswith(own)]
+    free = _for((one for one in bridges if not one.egress.guarded), "accept")
+    opened = {f"open_{number}": one for number, one in enumerate(bridges) if one.egress.openings}
+    lookup = "meta l4proto { tcp, udp } th dport 53 accept"
+    servers = ", ".join(map(str, around.name_servers))
+    to_many = "fib daddr type { broadcast, multicast }"
+    outward = " ".join(
+        f"oifname != {name}" for name in (f'"{own}*"', *(_quoted(one.interface) for one in others))
+    )
+
+    def hook(name: str, priority: int, rule: str) -> list[str]:
+        head = f"type filter hook {name} priority {priority};"
+        return [head, *free, f'iifname "{own}*" {rule}', *_for(others, rule)]
+
+    chains = {
+        "refuse": [
+            *_for((one for one in bridges if one.counted), f"counter name {COUNTER}"),
+            *(["meta l4proto tcp reject with tcp reset"] if rejects else []),
+            "reject with icmpx admin-prohibited" if rejects else "drop",
+        ],
+        **{
+            name: [_opening(each) for each in one.egress.openings if 0 <= each.port < 1 << 16]
+            for name, one in opened.items()
+        },
+        "guest": [
+            "ct direction reply accept",  # answers to checks and to the visitors of published ports
+            "meta nfproto ipv6 goto refuse",
+            "fib saddr . iif oif missing drop",  # a forged sender
+            *([f"ip daddr {{ {servers} }} {lookup}"] if servers else []),
+            *([f"fib daddr . iif type local {lookup}"] if gateway_resolves else []),
+            *(f"iifname {_quoted(one.interface)} jump {name}" for name, one in opened.items()),
+            f"{to_many} accept",  # for the neighbours; the last two chains keep it from all others
+            "fib daddr type != unicast goto refuse",  # every address of the machine
+            "fib daddr . iif oif exists accept",  # its own bridge
+            *_for((one for one in bridges if one.egress.reach is Reach.NOTHING), "goto refuse"),
+            f"ip daddr {{ {', '.join(map(str, around.closed))} }} goto refuse",
+        ],
+        # After connection tracking (-200), and before the engine translates published ports (-100).
+        "arriving": hook("prerouting", -150, "goto guest"),
+        "to_machine": hook("input", -150, f"{to_many} drop"),
+        "passing": hook("forward", -150, f"{to_many} {outward} drop"),
+    }
+    body = (f"chain {name} {{\n" + "\n".join(rules) + "\n}" for name, rules in chains.items())
+    return "\n".join([removal(node_did), f"table {table} {{", f"counter {COUNTER} {{ }}", *body, "}\n"])
+
+
+def removal(node_did: str) -> str:
+    """Return the commands that remove the table, whether it exists or not."""
+    return f"table inet {table_of(node_did)}\ndelete table inet {table_of(node_did)}\n"
