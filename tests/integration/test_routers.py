@@ -1,0 +1,255 @@
+"""Routers join the bridges of two engines, one of them behind NAT, and let nothing else pass."""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import pytest
+
+from deployments.subnet.rules.wire import Endpoint, Forward, Name, Way
+from dmsweb.testbed.shell import run
+from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
+from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
+
+SUBNETS = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
+
+
+@dataclass
+class Rig:
+    """`web` and `api` run on the public machine, `cache` and `db` behind NAT. Only `api` and `db` are in `back`."""
+
+    world: World
+    mesh: Mesh
+    home: Path
+    web: Guest
+    api: Guest
+    cache: Guest
+    db: Guest
+
+
+@pytest.fixture(scope="module")
+def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
+    home = tmp_path_factory.mktemp("homes")
+    with world("", "cone") as made, mesh(made.machines, home, SUBNETS) as network:
+        public, hidden = network.sides
+        near = network.guest(public, "web"), network.guest(public, "api", "", "back")
+        far = network.guest(hidden, "cache"), network.guest(hidden, "db", "back")
+        network.linked()
+        yield Rig(made, network, home, *near, *far)
+
+
+def test_containers_reach_each_other_both_ways_under_their_own_addresses(rig):
+    assert (fetched(rig.web.inside, rig.cache.address), fetched(rig.cache.inside, rig.web.address)) == (
+        "cache",
+        "web",
+    )
+    assert rig.cache.arrivals[-1].sender == str(rig.web.address)
+
+
+@pytest.mark.parametrize("size", [1_400, 65_000])
+def test_the_first_large_datagram_arrives(rig, size):
+    assert echoed(rig.web.inside, rig.cache.address, size)
+    assert echoed(rig.cache.inside, rig.web.address, size)
+
+
+def test_the_way_between_the_machines_carries_no_clear_text(rig):
+    with rig.world.internet.entered():
+        tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3))
+    with tap:
+        assert fetched(rig.web.inside, rig.cache.address) == "cache"
+        assert fetched(rig.world.machines[0].inside, INTERNET) == ""
+        tap.settimeout(5)
+        seen = b""
+        while IPv4Address(INTERNET).packed not in seen:
+            seen += tap.recv(1 << 16)
+    assert IPv4Address(rig.world.machines[1].plan.address).packed in seen
+    assert b"HTTP" not in seen
+
+
+def test_names_lead_to_other_machines_and_other_names_resolve_as_before(rig):
+    for name in ("cache", "cache.internal", "CACHE"):
+        assert rig.web.run("wget", "-qO-", f"http://{name}:8080/") == "cache\n"
+    assert rig.cache.lookup(INTERNET_NAME) == {INTERNET}
+
+
+def test_a_name_follows_the_plan_and_hides_no_longer_name(rig):
+    copies = [Name(name="example", address=guest.address) for guest in (rig.web, rig.cache)]
+    rig.mesh.names += copies
+    rig.mesh.apply()
+    assert rig.web.lookup("example") == {str(rig.web.address), str(rig.cache.address)}
+    assert rig.web.lookup(INTERNET_NAME) == {INTERNET}
+    del rig.mesh.names[-2:]
+    rig.mesh.apply()
+    assert rig.web.lookup("example") == set()
+
+
+def test_a_container_knows_and_reaches_only_its_own_segments(rig):
+    assert rig.api.run("wget", "-qO-", "http://db:8080/") == "db\n"
+    assert rig.api.lookup("cache") == {str(rig.cache.address)}
+    assert (rig.web.lookup("db"), rig.db.lookup("cache.internal")) == (set(), set())
+    assert [IPv4Address(one) in IPv4Network(SUBNETS["back"]) for one in rig.db.lookup("api")] == [True]
+
+
+def test_the_report_says_how_a_member_behind_nat_is_seen(rig):
+    rig.mesh.apply()
+    public, hidden = rig.mesh.sides
+    (link,) = public.report.links
+    assert (link.to, link.way, str(link.seen_at.host)) == (hidden.id, Way.DIRECT, hidden.machine.plan.address)
+    assert 0 < link.round_trip_ms < 1_000
+
+
+def test_an_unchanged_plan_runs_nothing_in_the_router(rig):
+    side = rig.mesh.sides[0]
+    rig.mesh.linked()
+    rig.mesh.apply()
+    events = side.machine.client.events(decode=True, filters={"type": "container"})
+    rig.mesh.apply_at(side, rig.mesh.plan())
+    rig.web.run("true")
+    assert next(events)["Actor"]["ID"] == rig.web.container.id
+    events.close()
+
+
+def test_the_private_key_is_in_one_private_file_and_unknown_to_the_engine(rig):
+    side = rig.mesh.sides[0]
+    files = list((rig.home / side.id / "work" / "routers").iterdir())
+    assert [file.stat().st_mode & 0o777 for file in files] == [0o600]
+    key, router = json.loads(files[0].read_text())["private_key"], rig.mesh.router(side)
+    assert key not in json.dumps(router.attrs) + router.logs().decode() + side.report.model_dump_json()
+    assert [change for change in router.diff() or () if "key" in change["Path"]] == []
+
+
+def test_an_old_address_leads_to_its_holder_from_both_machines(rig):
+    old = rig.mesh.subnets[""][-20]
+    rig.mesh.extra = {"forwards": (Forward(old=old, new=rig.cache.address),)}
+    neighbour = rig.mesh.guest(rig.mesh.sides[1], "neighbour")
+    rig.mesh.apply()
+    assert [fetched(guest.inside, old) for guest in (rig.web, neighbour)] == ["cache", "cache"]
+    rig.mesh.extra = {}
+    rig.mesh.apply()
+    assert fetched(rig.web.inside, old, 1) == ""
+
+
+def test_the_machine_itself_is_a_member_only_when_the_plan_says_so(rig):
+    side = rig.mesh.sides[0]
+    assert fetched(side.machine.inside, rig.cache.address, 1) == ""
+    side.host = True
+    rig.mesh.apply()
+    assert fetched(side.machine.inside, rig.cache.address) == "cache"
+    assert rig.cache.arrivals[-1].sender == str(side.shares[""].router)
+    side.host = False
+
+
+def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
+    public, hidden = rig.mesh.sides
+    with public.machine.lan.entered():
+        printer = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
+    with printer:
+        printer.bind(("", 9100))
+        printer.settimeout(15)
+        plan = rig.mesh.plan()
+        named = (Endpoint(host=IPv4Address(public.machine.router), port=9100),)
+        members = (plan.members[0], plan.members[1].model_copy(update={"endpoints": named}))
+        rig.world.cut(public.machine, hidden.machine)
+        rig.mesh.apply_at(public, plan.model_copy(update={"members": members}))
+        first = printer.recv(2048)
+        echoed(rig.web.inside, rig.cache.address, timeout_s=0.1)
+        assert {(data[0], len(data)) for data in (first, printer.recv(2048))} == {(1, 148)}
+    rig.mesh.linked(Way.NONE)
+    rig.world.heal()
+    rig.mesh.linked()
+
+
+def opened(router) -> None:
+    """Replace a router's rules by those of an ordinary NAT router, as the control of a test."""
+    chain = "chain out { type nat hook postrouting priority 100; masquerade; }"
+    rules = f"delete table inet dms; table inet dms {{ {chain}; }}"
+    assert router.exec_run(["nft", rules]).exit_code == 0
+
+
+def test_a_router_leads_neither_a_peer_nor_a_container_out_of_their_segment(rig):
+    public = rig.world.machines[0]
+    subnets = {"": "10.216.12.0/22", "back": "10.216.16.0/22"}
+    with (
+        mesh([public], rig.home, subnets) as other,
+        public.inside.serving("machine"),
+        public.lan.serving("printer"),
+        rig.world.internet.serving("internet"),
+    ):
+        (side,) = other.sides
+        own, apart = other.guest(side, "own"), other.guest(side, "apart", "back")
+        other.apply()
+        outside = {
+            "other segment": apart.address,
+            "gateway": other.subnets[""][1],
+            "machine": public.lan_address,
+            "docker0": public.plan.bridge.partition("/")[0],
+            "local network": public.router,
+            "beyond": BEYOND[0],
+            "internet": INTERNET,
+        }
+        # The peer has root on its machine, and sends everything into the tunnel.
+        peer = rig.world.machines[1].inside
+        routed = [address for name, address in outside.items() if name not in ("other segment", "gateway")]
+        other.client(side, peer, *routed)
+        assert reached(peer, {"own": own.address, **outside}) == {"own"}
+        # The guest of a virtual machine has root, too, and may choose the router as its gateway.
+        with own.inside.entered():
+            run("ip", "route", "replace", "default", "via", str(side.shares[""].router))
+        del outside["gateway"]
+        assert reached(own.inside, {**outside, "other deployment": rig.web.address}) == set()
+        opened(other.router(side))
+        assert reached(own.inside, outside) == set(outside)
+        assert reached(peer, {**outside, "gateway": other.subnets[""][1]}) == {*outside, "gateway"}
+
+
+def test_a_peer_cannot_send_from_an_address_of_another_member(rig):
+    hidden = rig.mesh.sides[1]
+    inside, stolen = namespace_of(rig.mesh.router(hidden)), rig.mesh.subnets[""][-30]
+    before = len(rig.web.arrivals)
+    for sender in (stolen, hidden.shares[""].router):
+        with inside.entered(), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as link:
+            link.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+            link.bind((str(sender), 0))
+            link.sendto(b"from whom", (str(rig.web.address), 8080))
+    assert echoed(inside, rig.web.address)
+    assert {one.sender for one in rig.web.arrivals[before:]} == {str(hidden.shares[""].router)}
+
+
+def test_a_client_reaches_all_machines_and_names_through_one_router_until_it_is_ended(rig):
+    public = rig.mesh.sides[0]
+    laptop = rig.world.internet
+    address = rig.mesh.client(public, laptop)
+    assert [fetched(laptop, guest.address) for guest in (rig.web, rig.cache)] == ["web", "cache"]
+    assert rig.cache.arrivals[-1].sender == str(address)
+    assert fetched(laptop, rig.db.address, 1) == ""
+    answer = laptop.run("busybox", "nslookup", "-type=a", "cache.internal", str(public.shares[""].router))
+    assert f"Address: {rig.cache.address}" in answer
+    rig.mesh.until(lambda: [link.way for link in public.report.links] == [Way.DIRECT] * 2)
+    rig.mesh.clients.clear()
+    rig.mesh.apply()
+    assert fetched(laptop, rig.web.address, 1) == ""
+
+
+def test_a_router_at_rest_takes_less_than_ten_megabytes(rig):
+    memory = rig.mesh.router(rig.mesh.sides[0]).stats(stream=False)["memory_stats"]
+    assert memory["stats"].get("rss", memory["stats"].get("anon")) < 10_000_000
+
+
+def test_nothing_is_left_after_the_last_router(rig):
+    side = rig.mesh.sides[0]
+    port = side.report.endpoints[0].port
+    assert side.routers.deployments() == [rig.mesh.id]
+    assert str(port) in side.machine.inside.run("iptables-save")
+    side.routers.remove(rig.mesh.id)
+    client = side.machine.client
+    assert side.routers.deployments() == []
+    assert client.containers.list(all=True, filters={"label": "dms.node"}) == []
+    assert client.networks.list(filters={"label": "dms.node"}) == []
+    assert f"--dport {port}" not in side.machine.inside.run("iptables-save")
+    assert list((rig.home / side.id / "work" / "routers").iterdir()) == []
+    rig.mesh.linked()

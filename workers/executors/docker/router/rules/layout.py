@@ -1,0 +1,234 @@
+"""Reads a plan from the position of one router: its own seats, its peers, and what it passes on for others.
+
+The plan may come from another site. Anything in it that contradicts the rest is left out here, so that the later steps
+write only settings that the kernel accepts.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address, IPv4Network, collapse_addresses
+from typing import Final
+
+from deployments.subnet.rules.wire import Endpoint, Forward, Member, Plan, Share
+
+# Within the tunnels, a relaying router has one of these ports for each member.
+RELAY_PORTS: Final = range(1024, 5120)
+# This host, loopback, link-local, and multicast with all above it. No other machine has such an address.
+NOWHERE: Final = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3")))
+
+
+@dataclass(frozen=True)
+class Attachment:
+    """The router's place in a network of the engine. It gets a new `id` whenever it is connected."""
+
+    id: str
+    subnet: IPv4Network
+    gateway: IPv4Address
+
+
+@dataclass(frozen=True)
+class Place:
+    """The surroundings of a router: its UDP port, the network of its encrypted side, and its bridges by segment."""
+
+    port: int
+    outside: Attachment
+    bridges: Mapping[str, Attachment] = field(default_factory=dict)
+
+
+@dataclass(frozen=True)
+class Seat:
+    """A segment in which the router's machine has a share. It has no `bridge` while nothing runs in it here."""
+
+    key: str
+    subnet: IPv4Network
+    address: IPv4Address
+    ranges: tuple[IPv4Network, ...]
+    bridge: Attachment | None
+
+    @property
+    def reserved(self) -> tuple[IPv4Address, ...]:
+        """The addresses that lead to the machine itself, whatever the plan says about them."""
+        gateway = (self.bridge.gateway,) if self.bridge else ()
+        return (self.subnet.network_address, *gateway, self.subnet.broadcast_address)
+
+
+@dataclass(frozen=True)
+class Peer:
+    """The other end of a tunnel. A client has no `address`, because it dials by itself and need not answer a ping."""
+
+    member: str
+    key: str
+    address: IPv4Address | None
+    ranges: tuple[IPv4Network, ...]
+    direct: tuple[Endpoint, ...] = ()
+    relayed: tuple[Endpoint, ...] = ()
+
+    @property
+    def tag(self) -> str:
+        """A short name that fits into a file name."""
+        return hashlib.sha256(self.key.encode()).hexdigest()[:10]
+
+
+@dataclass(frozen=True)
+class Passage:
+    """One direction of a relay. Each side stands for the other one under a port of the relaying router."""
+
+    sender: IPv4Address
+    sender_port: int
+    receiver: IPv4Address
+    receiver_port: int
+
+
+@dataclass(frozen=True)
+class Layout:
+    """Everything that one router has to do. Other routers reach it at `address` within the tunnels."""
+
+    place: Place
+    address: IPv4Address | None = None
+    host: bool = False
+    seats: tuple[Seat, ...] = ()
+    peers: tuple[Peer, ...] = ()
+    passages: tuple[Passage, ...] = ()
+    forwards: tuple[Forward, ...] = ()
+
+
+def numbered(names: Iterable[str], numbers: range) -> dict[str, int]:
+    """Give each name a number of its own, which nearly always stays when other names come and go."""
+    given: dict[int, str] = {}
+    for name in sorted(set(names)):
+        index = int.from_bytes(hashlib.sha256(name.encode()).digest()[:4])
+        while numbers[index % len(numbers)] in given:
+            index += 1
+        given[numbers[index % len(numbers)]] = name
+    return {name: number for number, name in given.items()}
+
+
+def within(address: IPv4Address, networks: Iterable[IPv4Network]) -> bool:
+    """Say whether one of the networks has the address."""
+    return any(address in network for network in networks)
+
+
+def shares_of(plan: Plan, member_id: str) -> dict[str, Share]:
+    """Return the usable shares of a member by segment, the usual one first. They lie within their subnets."""
+    member, subnets = plan.member(member_id), _subnets(plan)
+    found = {}
+    for share in sorted(member.shares if member else (), key=lambda one: one.segment):
+        subnet = subnets.get(share.segment)
+        ranges = tuple(collapse_addresses(one for one in share.ranges if subnet and one.subnet_of(subnet)))
+        if within(share.router, ranges):
+            found[share.segment] = share.model_copy(update={"ranges": ranges})
+    return found
+
+
+def _subnets(plan: Plan) -> dict[str, IPv4Network]:
+    found: dict[str, IPv4Network] = {}
+    for segment in plan.segments:
+        if not any(map(segment.subnet.overlaps, (*NOWHERE, *found.values()))):
+            found.setdefault(segment.key, segment.subnet)
+    return found
+
+
+def layout_of(plan: Plan, member_id: str, public_key: str, place: Place) -> Layout:
+    """Return the work of a member's router. A router without a share has none."""
+    shares = {member.id: shares_of(plan, member.id) for member in plan.members}
+    me, subnets = plan.member(member_id), _subnets(plan)
+    if me is None or not shares[member_id]:
+        return Layout(place)
+    seats = tuple(
+        Seat(key, subnets[key], share.router, share.ranges, place.bridges.get(key))
+        for key, share in shares[member_id].items()
+    )
+    addresses = {
+        member.id: next(iter(shares[member.id].values())).router
+        for member in plan.members
+        if shares[member.id] and member.via is None
+    }
+    reading = _Reading(plan, me, seats, shares, addresses, numbered(addresses, RELAY_PORTS), place)
+    peers = tuple(reading.peers(public_key))
+    passages = tuple(reading.passages({peer.member for peer in peers}))
+    return Layout(place, seats[0].address, me.host, seats, peers, passages, tuple(_forwards(plan, seats)))
+
+
+@dataclass(frozen=True)
+class _Reading:
+    plan: Plan
+    me: Member
+    seats: tuple[Seat, ...]
+    shares: Mapping[str, Mapping[str, Share]]
+    addresses: Mapping[str, IPv4Address]
+    ports: Mapping[str, int]
+    place: Place
+
+    def peers(self, own_key: str) -> Iterator[Peer]:
+        keys, members = {own_key}, {self.me.id}
+        for member in self.plan.members:
+            key, address = member.public_key, self.addresses.get(member.id)
+            if not key or key in keys or member.id in members or member.via not in (None, self.me.id):
+                continue
+            ranges = self._ranges(member)
+            if not ranges or (address and not within(address, ranges)):
+                continue
+            keys.add(key)
+            members.add(member.id)
+            if address is None:
+                yield Peer(member.id, key, None, ranges)
+            else:
+                yield Peer(member.id, key, address, ranges, self._direct(member), self._relayed(member))
+
+    def _ranges(self, member: Member) -> tuple[IPv4Network, ...]:
+        """Return the addresses from which a peer may send: its own and those of its clients."""
+        holders = [member.id, *(one.id for one in self.plan.members if one.via == member.id)]
+        found = [
+            network
+            for holder in holders
+            for seat in self.seats
+            if (share := self.shares[holder].get(seat.key))
+            for network in share.ranges
+        ]
+        if address := self.addresses.get(member.id):
+            found.append(IPv4Network(address))
+        own = [network for seat in self.seats for network in (*seat.ranges, *_gateway(seat))]
+        own.append(self.place.outside.subnet)
+        return tuple(collapse_addresses(one for one in found if not any(map(one.overlaps, own))))
+
+    def _direct(self, member: Member) -> tuple[Endpoint, ...]:
+        inside = (*NOWHERE, self.place.outside.subnet, *(seat.subnet for seat in self.seats))
+        return tuple(dict.fromkeys(one for one in member.endpoints if not within(one.host, inside)))
+
+    def _relayed(self, member: Member) -> tuple[Endpoint, ...]:
+        pair = {self.me.id, member.id}
+        return tuple(
+            Endpoint(host=self.addresses[relay.by], port=self.ports[member.id])
+            for relay in self.plan.relays
+            if {relay.left, relay.right} == pair and relay.by in self.addresses and relay.by not in pair
+        )[:1]
+
+    def passages(self, peers: set[str]) -> Iterator[Passage]:
+        routers = peers & set(self.addresses)
+        for relay in self.plan.relays:
+            if relay.by == self.me.id and relay.left != relay.right and {relay.left, relay.right} <= routers:
+                left, right = ((self.addresses[one], self.ports[one]) for one in (relay.left, relay.right))
+                yield Passage(*left, *right)
+                yield Passage(*right, *left)
+
+
+def _gateway(seat: Seat) -> list[IPv4Network]:
+    return [IPv4Network(seat.bridge.gateway)] if seat.bridge else []
+
+
+def _forwards(plan: Plan, seats: Iterable[Seat]) -> Iterator[Forward]:
+    """Yield each old address with the last one of its holder, who may have moved several times."""
+    named = {name.address for name in plan.names}
+    steps = {forward.old: forward.new for forward in plan.forwards if forward.old not in named}
+    for old, new in steps.items():
+        last, passed = new, {old}
+        while last in steps and last not in passed:
+            passed.add(last)
+            last = steps[last]
+        for seat in seats:
+            usable = (one in seat.subnet and one not in (*seat.reserved, seat.address) for one in (old, last))
+            if last not in passed and all(usable):
+                yield Forward(old=old, new=last)
