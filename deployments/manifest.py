@@ -12,7 +12,6 @@ from uuid import UUID
 from deployments.ensemble.manifest import (
     allocation_id,
     allocation_manifest,
-    dns_record,
     ensemble_manifest,
     manifest_key,
     node_manifest,
@@ -22,6 +21,7 @@ from deployments.models import Deployment
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.remote.services.parts import own_hosts
 from deployments.rules.states import AllocationStatus
+from deployments.subnet.manifest import Seated, subnet_of
 from node.actors.rules.handle import Handle
 from node.models import Node
 
@@ -44,6 +44,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
     providers = _nodes({deployment.orchestrator_id, *(row.node_id for row in rows)})
     allocations: dict[str, Any] = {}
     nodes: dict[str, Any] = {}
+    seated = []
     for row in rows:
         node = standbys[row.ensemble_node][row.round] if row.spare else row.ensemble_node
         key, provider = manifest_key(node, row.name), providers[row.node_id]
@@ -63,6 +64,8 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
             redundancy_group=row.name if row.ensemble_node in standbys else "",
             is_standby=row.spare,
         )
+        if not row.spare:
+            seated.append(Seated(key, row.name, row.dns_name, provider.peer_id, row.priv_addr))
         # All allocations of an ensemble node run on the same node.
         if node not in nodes:
             nodes[node] = node_manifest(
@@ -82,7 +85,7 @@ def manifest_of(deployment: Deployment) -> dict[str, Any]:
         allocations=allocations,
         nodes=nodes,
         contracts=deployment.ensemble["V1"].get("contracts") or {},
-        subnet={"dns_records": {dns_record(row.dns_name): row.priv_addr for row in rows if not row.spare}},
+        subnet=subnet_of(deployment, seated),
         metadata=deployment.metadata,
     )
 

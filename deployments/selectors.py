@@ -27,6 +27,7 @@ from deployments.models import (
     DeploymentEvent,
     ExecSession,
     Sharing,
+    Subnet,
 )
 from deployments.rights.rules import Rights, feels_rights
 from deployments.rights.services import tight_warnings
@@ -396,7 +397,13 @@ def warnings_of(deployment: Deployment) -> list[Problem]:
     if len(nodes) < 2:
         return found
     placed = deployment.allocations.order_by("name").values_list("node_id", "node__name", "name")
-    return found + apart_warnings(placed)
+    if not deployment.has_subnet:
+        return found + apart_warnings(placed)
+    troubles = Subnet.objects.filter(pk=deployment.pk).values_list("troubles", flat=True).first() or {}
+    why = [troubles[key] for key in sorted(troubles)]
+    if not deployment.allocations.filter(node__peer_id__in=list(troubles)).exists():
+        return found
+    return found + apart_warnings(placed, why)
 
 
 def levels_of(identity: Identity) -> dict[str, Level]:

@@ -16,6 +16,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
+from deployments.bids.rules.request import PARTS_SINCE
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.consent.rules import Machines
@@ -34,7 +35,7 @@ from deployments.rights.rules import MAY_BE_TIGHT, feels_rights
 from deployments.rights.services import rights_on, tight_warnings
 from deployments.rules.confinement import allowances_needed
 from deployments.rules.events import EventKind
-from deployments.rules.machines import MAY_BE_APART
+from deployments.rules.machines import MAY_BE_APART, can_connect
 from deployments.rules.names import name_of as name_of
 from deployments.secret.services import demand_secrets, with_logins
 from deployments.services.confinement import refuse_forbidden
@@ -45,7 +46,7 @@ from deployments.version.services import version_create
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, volumes_adopted
 from deployments.volume.told import volumes_told
-from node.models import Node
+from node.models import Node, Peer
 from node.peers.services.host import host_up
 from node.wake import wake
 
@@ -187,7 +188,7 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
     """Return the warnings about an ensemble that has not been placed yet."""
     config = given.parsed.required()
     found = list(given.parsed.doubts)
-    if len(config.nodes) > 1 and _others_asked(owner, config):
+    if len(config.nodes) > 1 and _others_asked(owner, config) and not _all_connect():
         found.append(MAY_BE_APART)
     if any(map(feels_rights, config.allocations.values())):
         found += tight_warnings(
@@ -196,6 +197,13 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
         if sites_to_ask(request_for(owner, config, name_of(config)))[0]:
             found.append(MAY_BE_TIGHT)
     return tuple(found)
+
+
+def _all_connect() -> bool:
+    """Return whether all machines that have bid so far, and all sites, can share a private network."""
+    engines = Node.known.filter(lost_at=None, left_at=None).values_list("router_engine", flat=True)
+    peers = Peer.objects.filter(blocked_at=None).only("version")
+    return can_connect(list(engines)) and all(peer.reaches(PARTS_SINCE) for peer in peers)
 
 
 def _others_asked(owner: Identity, config: Ensemble) -> bool:

@@ -46,6 +46,7 @@ class Node(Recorded):
         "hardware",
         "executors",
         "firewall",
+        "router_engine",
         "release",
         "last_seen_at",
         "lost_at",
@@ -76,6 +77,12 @@ class Node(Recorded):
     )
     firewall = models.JSONField(
         default=dict, blank=True, editable=False, help_text="The result of its firewall's last proof."
+    )
+    router_engine = models.CharField(
+        max_length=64,
+        blank=True,
+        editable=False,
+        help_text="A digest of the engine on which it runs routers; empty if it cannot join private networks.",
     )
     release = models.CharField(
         max_length=64,

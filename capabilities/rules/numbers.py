@@ -192,6 +192,11 @@ class Numbers(BidNumbers):
     lapse_stop_grace_s: float = 3.0  # time to stop for a job whose lease has ended, less than for others
     ensemble_grant_s: float = 3_600.0  # lifetime of the rights at an ensemble; renewed after half of it
 
+    # The private network of a deployment.
+    subnet_wait_s: float = 30.0  # new instances wait so long for its links
+    subnet_direct_s: float = 6.0  # two machines try so long by themselves, before a third one relays
+    subnet_down_s: float = 15.0  # a link that is down for so long gets a line on the timeline
+
     # Logs, usage and terminals of jobs on other sites.
     stream_part_bytes: int = 524_288  # size of a compressed part of a log; a message may have 1 MiB
     stream_part_text_bytes: int = 4 * (1 << 20)

@@ -16,6 +16,7 @@ from capabilities.paging import under
 from deployments.engine.apply import apply
 from deployments.engine.bidding import Bidder
 from deployments.engine.facts import Bidding, Facts, Waiting, Won
+from deployments.engine.network import network_follow
 from deployments.engine.observe import observe
 from deployments.engine.plan import BeginMove, CopyVolumes, GoBack, OnAllocations, Plan
 from deployments.engine.reconcile import STEPS_MAX, reconcile
@@ -24,6 +25,7 @@ from deployments.models import Deployment
 from deployments.placement.services.commit import lock_for_commits
 from deployments.rules import states
 from deployments.services.stop import ADVANCE
+from deployments.subnet.orchestrator import Followed
 from node.logger.rules.context import about
 from node.models import DOCUMENTS as NODE_DOCUMENTS
 from node.outside import OUTSIDE
@@ -85,10 +87,13 @@ def _may_commit_late(plan: Plan, bidding: Bidding) -> bool:
 
 def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
     """Take steps until the deployment has to wait; return its facts then."""
-    facts = None
+    facts, network = None, Followed()
     for step in range(STEPS_MAX):
         now = timezone.now()
-        plan = reconcile(facts or observe(deployment, now, bidding), now)
+        if facts is None:
+            facts = observe(deployment, now, bidding)
+            network = network_follow(deployment, facts, now)
+        plan = reconcile(replace(facts, unlinked=network.awaited) if network.awaited else facts, now)
         if plan.empty:
             break
         if not step and _may_commit_late(plan, bidding):
@@ -104,8 +109,10 @@ def _steps(deployment: Deployment, bidder: Bidder, bidding: Bidding) -> Facts:
         # Unless bids, another version or a move have brought news, the plan knows the next facts without another query.
         if not learned and reconcile(replace(plan.expected, bidding=bidding), now).empty:
             break
+    if not plan.empty and deployment.has_subnet:
+        network = network_follow(deployment, plan.expected, now)
     # The sweeps leave a Running deployment alone unless it has this mark.
-    if deployment.unreconciled != (seeking := bool(lacking(plan.expected))):
+    if deployment.unreconciled != (seeking := bool(lacking(plan.expected)) or network.timed):
         deployment.unreconciled = seeking
         Deployment.objects.filter(pk=deployment.pk).update(unreconciled=seeking)
     return plan.expected

@@ -106,6 +106,7 @@ class Facts:
 
     forbidden: str = ""  # why it may not be launched: its owner may no longer deploy, say
     stalled: str = ""  # why it counts as stuck since a restart of this site
+    unlinked: str = ""  # what the private network lacks, while new instances wait for it
     setbacks: int = 0  # the rounds of this launch that a provider has ended
     unwaited: Unwaited = Unwaited()
     trouble: Trouble = Trouble()

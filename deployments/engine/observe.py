@@ -206,6 +206,7 @@ def _parts(deployment: Deployment, now: datetime) -> dict[str, Part]:
             state=PartState(row.state),
             generation=row.generation,
             observed_generation=row.observed_generation,
+            plan_generation=row.plan_generation,
             heard_at=row.heard_at,
             lost_at=row.lost_at,
             stop_asked_at=row.stop_asked_at,

@@ -28,6 +28,7 @@ from deployments.rules.failures import Cause
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
 from deployments.services.stop import stop_ask
 from deployments.services.timeline import record
+from deployments.subnet.provider import plan_accept
 
 
 def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deployment:
@@ -59,6 +60,7 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
             stop_ask(deployment, f"ended by {invoker}")
             deployment.desired = Desired.STOP
         advance_without_bids(deployment)
+        plan_accept(deployment, asked.network, now)
     return deployment
 
 

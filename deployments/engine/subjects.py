@@ -144,6 +144,7 @@ class Part:
     state: PartState = PartState.WANTED
     generation: int = 0
     observed_generation: int = 0
+    plan_generation: int = 0  # up to this one, only the plan of the network has changed
     heard_at: datetime
     lost_at: datetime | None = None
     stop_asked_at: datetime | None = None

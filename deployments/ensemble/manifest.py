@@ -7,6 +7,7 @@ A manifest key is `node.allocation`, an allocation's id `<ensemble>_<node>.<allo
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from ipaddress import IPv4Network
 from typing import Any
 
 from node.machine.rules.binding import written
@@ -91,6 +92,26 @@ def node_manifest(
         "allocations": list(allocations),
         "standby_nodes": list(standbys),
         "redundancy_role": redundancy_role,
+    }
+
+
+def subnet_manifest(
+    *,
+    subnet: IPv4Network | None,
+    gateway: str,
+    peers: Mapping[str, str],
+    addresses: Mapping[str, str],
+    dns_records: Mapping[str, str],
+) -> dict[str, Any]:
+    """Return the SubnetManifest. `peers` has the peer id for each address in use, `addresses` is by manifest key."""
+    return {
+        "cidr": str(subnet or ""),
+        "gateway_ip": gateway,
+        "broadcast_ip": str(subnet[-1]) if subnet else "",
+        "used_ips": dict.fromkeys(peers, True),
+        "routing_table": dict(peers),
+        "index_routing_table": dict(addresses),
+        "dns_records": dict(dns_records),
     }
 
 

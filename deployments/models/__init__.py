@@ -20,6 +20,7 @@ from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part, Share
 from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
+from deployments.models.subnet import Router, Subnet
 from deployments.models.transfer import Transfer
 from deployments.models.usage import UsageHour
 from deployments.models.version import Update, Version
@@ -49,10 +50,12 @@ __all__ = [
     "PriceLimit",
     "QueueGroup",
     "Quota",
+    "Router",
     "Secret",
     "ServiceToken",
     "Share",
     "Sharing",
+    "Subnet",
     "SubnetClient",
     "Transfer",
     "Update",

@@ -35,7 +35,16 @@ class Deployment(Recorded):
     It has a wanted version and one wish, `desired`. The engine derives its status (docs/engine.md).
     """
 
-    not_recorded = ("trace", "version", "update", "demand", "reasons", "updated_at", "unreconciled")
+    not_recorded = (
+        "trace",
+        "version",
+        "update",
+        "demand",
+        "reasons",
+        "updated_at",
+        "unreconciled",
+        "has_subnet",
+    )
 
     Status: TypeAlias = states.Status
 
@@ -116,6 +125,11 @@ class Deployment(Recorded):
     failure = models.TextField(blank=True, help_text="Why it ends as Failed once everything is stopped.")
     unreconciled = models.BooleanField(
         default=False, editable=False, help_text="Another site has reported what the engine has not seen yet."
+    )
+    has_subnet = models.BooleanField(
+        default=False,
+        editable=False,
+        help_text="It has a private network over several members, or asks for one.",
     )
     delete_wanted = models.BooleanField(
         default=False,

@@ -30,6 +30,9 @@ class Part(Leased):
     observed_generation = models.BigIntegerField(
         default=0, help_text="The generation that the site has reached."
     )
+    plan_generation = models.BigIntegerField(
+        default=0, help_text="While it equals `generation`, the site lacks at most the plan of the network."
+    )
     refused_at = models.DateTimeField(null=True, blank=True, help_text="When it last did not keep a bid.")
     problem = models.JSONField(default=dict, blank=True, help_text="Why it refused.")
     trouble = models.CharField(max_length=500, blank=True, help_text="Why it could not be reached last.")
@@ -94,6 +97,9 @@ class Job(models.Model):
     )
     tries = models.PositiveIntegerField(default=0, help_text="Reports in a row without an answer.")
     trouble = models.CharField(max_length=500, blank=True)
+    plan_fault = models.CharField(
+        max_length=500, blank=True, help_text="Why the plan of its network is refused."
+    )
     next_at = models.DateTimeField(default=timezone.now, db_index=True, help_text="When it reports next.")
 
     def __str__(self) -> str:

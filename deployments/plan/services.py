@@ -50,7 +50,7 @@ from deployments.queue.services import queue
 from deployments.quota.services import quota_reasons
 from deployments.rights.rules import feels_rights
 from deployments.rights.services import rights_on, tight_warnings
-from deployments.rules.machines import apart_warnings, concluded
+from deployments.rules.machines import apart_warnings, can_connect, concluded
 from deployments.rules.reasons import Line, complete, line
 from deployments.services.succession import namesakes
 from deployments.submit import Given, bound_runtime, name_of, read_given
@@ -318,6 +318,7 @@ def plan(
     )
     prices = [placed.price(name, key) for name, key in placement.providers.items()]
     prices += [price_offered(one) for listed in standbys.values() for one in listed]
+    connected = can_connect([nodes[key].router_engine for key in {*placement.providers.values()}])
     return Plan(
         trial=Trial(
             deployment,
@@ -343,6 +344,7 @@ def plan(
             (key, nodes[key].name, item)
             for name, key in placement.providers.items()
             for item in config.nodes[name].allocations
+            if not connected
         )
         + [
             _short(config.nodes[name], len(found))

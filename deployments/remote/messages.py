@@ -14,6 +14,7 @@ from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import PREDECESSORS_MAX
 from deployments.remote.rules.reports import ATTEMPTS_MAX, InstanceReport
 from deployments.rules.states import Desired
+from deployments.subnet.rules.wire import MEMBERS_MAX
 from node.actors.rules.message import Message
 from node.volume.people import KEY_PATTERN
 
@@ -183,6 +184,11 @@ class PartRequest(PartOf):
         le=LEASE_MAX_S,
         description="Leased instances end after so long a silence.",
     )
+    network: dict[str, Any] | None = Field(
+        None,
+        alias="Network",
+        description="The plan of the private network, if nodes of this site are members.",
+    )
 
     @field_validator("instances")
     @classmethod
@@ -287,6 +293,12 @@ class JobState(Message):
     )
     allocations: list[dict[str, object]] = Field(
         default_factory=list, alias="Allocations", max_length=INSTANCES_MAX
+    )
+    network: list[dict[str, Any]] | None = Field(
+        None,
+        alias="Network",
+        max_length=MEMBERS_MAX,
+        description="The report of each node that is a member of the private network.",
     )
 
     def instances(self) -> list[InstanceReport]:

@@ -1,4 +1,4 @@
-"""Warnings and reasons about ensemble nodes: each needs one machine, and names do not reach other machines."""
+"""Warnings and reasons about ensemble nodes: each needs one machine, and not all machines share a network."""
 
 from __future__ import annotations
 
@@ -24,13 +24,21 @@ MAY_BE_APART: Final = Problem(
     NODES,
     0,
     0,
-    "the ensemble nodes may get different machines, and names do not reach across machines",
+    "the ensemble nodes may get different machines, and names do not reach across some of them",
     _HINT,
 )
 
 
-def apart_warnings(placed: Iterable[tuple[object, str, str]]) -> list[Problem]:
-    """Return a warning if allocations are on several machines. `placed`: a machine's key, its name, an allocation."""
+def can_connect(engines: Sequence[str]) -> bool:
+    """Say whether machines with these values of `Node.router_engine` can share a private network."""
+    return all(engines) and len(set(engines)) == len(engines)
+
+
+def apart_warnings(placed: Iterable[tuple[object, str, str]], why: Sequence[str] = ()) -> list[Problem]:
+    """Return a warning if allocations are on several machines, which have no network in common.
+
+    `placed`: a machine's key, its name, an allocation. `why` has the reasons of machines that are left out.
+    """
     machines: dict[tuple[object, str], list[str]] = {}
     for key, machine, allocation in placed:
         machines.setdefault((key, machine), []).append(allocation)
@@ -38,7 +46,7 @@ def apart_warnings(placed: Iterable[tuple[object, str, str]]) -> list[Problem]:
         return []
     where = _listed([f"{_listed(names)} on {machine}" for (_, machine), names in machines.items()], "; ")
     said = f"the allocations are on {len(machines)} machines, and names do not reach across them ({where})"
-    return [Problem(NODES, 0, 0, said, _HINT)]
+    return [Problem(NODES, 0, 0, f"{said}: {_listed(why, '; ')}" if why else said, _HINT)]
 
 
 def concluded(ensemble: Ensemble, missing: Sequence[str], reasons: Sequence[Line]) -> list[Line]:

@@ -75,6 +75,8 @@ class Availability:
     unlimited: list[str] = field(default_factory=list)
     # The keys of `node.machine.rules.engines.INABILITIES` that hold for its container engine.
     cannot: list[str] = field(default_factory=list)
+    # A lasting digest of its container engine, if it can run the routers of private networks.
+    router: str = ""
 
 
 @dataclass(frozen=True, slots=True)

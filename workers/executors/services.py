@@ -23,7 +23,7 @@ _RECORDING = threading.Lock()
 def record_executors(node: Node) -> None:
     """Store which executors can be used here, and why the others cannot."""
     with _RECORDING:
-        node.refresh_from_db(fields=["executors"])
+        node.refresh_from_db(fields=["executors", "router_engine"])
         _record(node)
 
 
@@ -34,6 +34,10 @@ def _record(node: Node) -> None:
         if not now["available"] and (before.get("available") or before.get("lost_at")):
             # New deployments wait a while from this moment on for the executor to come back.
             now["lost_at"] = before.get("lost_at") or timezone.now().isoformat()
+    # An engine that is away for a moment stays the same one.
+    if (docker := report.get("docker", {})).get("available") and docker["router"] != node.router_engine:
+        node.router_engine = docker["router"]
+        Node.objects.filter(pk=node.pk).update(router_engine=node.router_engine)
     if report != node.executors:
         Node.objects.filter(pk=node.pk).update(executors=report)
         for name, now in report.items():

@@ -42,6 +42,7 @@ class Terms:
     `coordinates`: the place of the node.
     `guests`: how virtual machines run there, `kvm` or `emulated`; only where one is requested.
     `default_rights`: containers get Docker's default rights there, and not the tight set.
+    `router`: a digest of the engine on which the node runs the routers of private networks.
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
@@ -56,10 +57,16 @@ class Terms:
     coordinates: Coordinates | None = None
     guests: str = ""
     default_rights: bool = False
+    router: str = ""
 
     def document(self) -> dict[str, Any]:
         """Return the terms as JSON, with numbers as text, so that all sites sign the same bytes."""
-        optional = {"Guests": self.guests, "Rates": dict(self.rates), "DefaultRights": self.default_rights}
+        optional = {
+            "Guests": self.guests,
+            "Rates": dict(self.rates),
+            "DefaultRights": self.default_rights,
+            "Router": self.router,
+        }
         return {
             "Price": dict(self.price),
             "Load": _text(self.load),
@@ -93,6 +100,7 @@ class Terms:
             coordinates=coordinates_read(body["Coordinates"]) if body.get("Coordinates") else None,
             guests=str(body.get("Guests") or "")[:40],
             default_rights=body.get("DefaultRights") is True,
+            router=str(body.get("Router") or "").replace("\x00", "")[:64],
         )
 
 

@@ -84,6 +84,7 @@ class Bidder:
             coordinates=coordinates_of(self.node),
             guests=_guests(self.node) if "vm" in dict(asked.executors) else "",
             default_rights=self._rights.are_default,
+            router=self.node.router_engine,
         )
 
     def refusal(self, asked: RequestedNode, reasons: list[Line]) -> dict[str, Any]:

@@ -272,6 +272,9 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
             faults.append(f"it bids for {answer.ensemble_node}, which is pinned to another peer")
             continue
         node = node_learn(peer, answer.peer, answer.handle, answer.location)
+        if not answer.reasons and node.router_engine != answer.terms.router:
+            node.router_engine = answer.terms.router
+            Node.known.filter(pk=node.pk).update(router_engine=node.router_engine)
         told = answer.reasons or answer.terms.beside
         reasons = [complete({"subject": answer.ensemble_node, **one, "peer": str(node)}) for one in told]
         barred = not (answer.reasons or allowed.allows(peer.did))

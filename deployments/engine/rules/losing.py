@@ -27,9 +27,9 @@ def silent_sites(facts: Facts, now: datetime) -> Iterator[Action]:
         part = facts.parts[site]
         # Requests for its state renew the lease only if no instance keeps that for ever.
         lasting = [one.redeploy for one in there if one.leased]
-        starts = part.observed_generation < part.generation or (
-            bool(lasting) and (facts.launching or not any(lasting))
-        )
+        # The plan of the network gives no lease, and it changes just when a site goes silent.
+        asked = part.observed_generation < part.generation != part.plan_generation
+        starts = asked or (bool(lasting) and (facts.launching or not any(lasting)))
         silent = now - part.heard_at
         if part.lost_at is None and silent > patience(starts=starts):
             why = f"silent for {span(silent.total_seconds())}: {part.trouble or 'no reports'}"

@@ -36,7 +36,7 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
     new = [one for one in facts.active if one.new]
     if not new:
         return
-    if not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
+    if facts.unlinked or not all(facts.confirmed(one) for one in new if one.desired is Desired.HOLD):
         new = [one for one in new if one.desired is not Desired.HOLD]
     free = [] if facts.predecessors else _free(facts, new, now)
     for beside, instances in grouped(free, lambda one: not one.current and facts.serving(one.name)).items():

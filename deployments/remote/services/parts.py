@@ -79,6 +79,20 @@ def parts_tell(
         part_wake(part)
 
 
+def parts_renew(deployment: Deployment, sites: Collection[str], now: datetime) -> None:
+    """Send these sites their parts again, because the plan of the network has changed. No wish changes with it."""
+    over = (PartState.REFUSED, PartState.REVERTING, PartState.ENDED)
+    for part in deployment.parts.filter(site__in=sites, whole=False).exclude(state__in=over) if sites else ():
+        # A site that does not answer is not asked more often for that.
+        next_at = part.next_at if part.tries else now
+        following = part.generation + 1
+        only_plans = not part.behind or part.plan_generation == part.generation
+        Part.objects.filter(pk=part.pk).update(
+            generation=following, plan_generation=following if only_plans else 0, next_at=next_at
+        )
+        part_wake(part)
+
+
 def part_release(deployment: Deployment, site: str, now: datetime) -> None:
     """Begin to end a part; a worker tells its site until that has answered."""
     part = deployment.parts.get(site=site)

@@ -28,6 +28,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
+from deployments.subnet.orchestrator import reports_take
 from deployments.version.selectors import ensemble_in
 from deployments.volume.remote.services import volumes_mounted_there
 from node.models import Node
@@ -66,6 +67,8 @@ def report_take(part: Part, report: JobState, now: datetime) -> None:
     if report.sequence > part.sequence:
         _take_generation(part, report)
         _take_instances(part, report, now)
+        if part.deployment.has_subnet and reports_take(part, report.network or ()):
+            unreconciled(part.deployment)
     part_heard(part, now)
 
 

@@ -20,6 +20,7 @@ from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
 from deployments.remote.services.jobs import job_end, reported
 from deployments.rules import states
 from deployments.rules.states import Desired
+from deployments.subnet.provider import reports_of
 
 Status = Allocation.Status
 
@@ -55,6 +56,7 @@ def _report_of(deployment: Deployment, job: Job) -> Report:
         lease_over=job.lapsed,
         generation=None if job.whole else job.generation,
         allocations=[_instance(row, job, hosts.get(row.node_id, "")).document() for row in rows],
+        network=reports_of(deployment, job),
     )
     return Report(job, state)
 
@@ -115,9 +117,13 @@ def _being_made(state: JobState) -> bool:
 
     That needs no report of its own: nodes are busy at that moment, and the next report includes it.
     """
-    return state.status == states.PROVISIONING and all(
-        one.observed.status == Status.PENDING and not (one.observed.progress or one.observed.prepared_at)
-        for one in state.instances()
+    return (
+        state.status == states.PROVISIONING
+        and not state.network
+        and all(
+            one.observed.status == Status.PENDING and not (one.observed.progress or one.observed.prepared_at)
+            for one in state.instances()
+        )
     )
 
 

@@ -33,6 +33,7 @@ from deployments.remote.services.parts import environment_of, instances_of
 from deployments.remote.services.routing import naming
 from deployments.rules.paths import ALLOCATE, COMMIT, PART, REVERT, ensemble_path, path_at
 from deployments.rules.states import ALLOCATION_TERMINAL, UNWANTED, Desired, PartState
+from deployments.subnet.orchestrator import plan_for
 from deployments.version.selectors import ensemble_in
 from deployments.volume.remote.selectors import as_stored
 from node.actors.rules.message import Message
@@ -108,6 +109,7 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         ensemble=ensemble_document(ensemble) if ensemble and held else None,
         environment=environment_of(part.deployment) if goes_on else {},
         lease_s=lease.seconds,
+        network=plan_for(part),
     )
     return Due(PART, request, part.generation, held)
 

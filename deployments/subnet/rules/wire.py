@@ -94,14 +94,6 @@ class Relay(Value):
     by: MemberId
 
 
-class RelayPort(Value):
-    """The endpoint to which `sender` sends what is meant for `receiver`."""
-
-    sender: MemberId
-    receiver: MemberId
-    endpoint: Endpoint
-
-
 class Plan(Value):
     """The whole network as its orchestrator wants it. All members get the same plan."""
 
@@ -111,8 +103,6 @@ class Plan(Value):
     names: tuple[Name, ...] = Field((), max_length=NAMES_MAX)
     forwards: tuple[Forward, ...] = Field((), max_length=1_024)
     relays: tuple[Relay, ...] = Field((), max_length=1_024)
-    # The ports that the relaying members have opened, each for one side of a relay.
-    relay_ports: tuple[RelayPort, ...] = Field((), max_length=2_048)
 
     def member(self, member_id: str) -> Member | None:
         """Return the member with this id."""
@@ -158,6 +148,5 @@ class Report(Value):
     public_key: PublicKey | None = None
     endpoints: tuple[Endpoint, ...] = Field((), max_length=8)
     links: tuple[Link, ...] = Field((), max_length=MEMBERS_MAX)
-    relay_ports: tuple[RelayPort, ...] = Field((), max_length=2_048)
     # The reason for which the machine cannot be a member at all.
     problem: Sentence = ""

@@ -102,6 +102,7 @@ class Provider:
     prepared: bool = False  # what stands by
     ports: dict[str, list[int]] = field(default_factory=dict)
     default_rights: bool = False
+    router: str = ""  # the engine on which it runs routers
 
     def __post_init__(self) -> None:
         self.other.answer = self.answer
@@ -144,6 +145,7 @@ class Provider:
             valid_until=timezone.now() + timedelta(minutes=5),
             coordinates=self.coordinates,
             default_rights=self.default_rights,
+            router=self.router,
         )
         return [
             bid_sign(

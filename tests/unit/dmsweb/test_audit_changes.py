@@ -61,6 +61,8 @@ NOT_RECORDED = {
         "update",
         "usagehour",
         "servicetoken",
+        "router",
+        "subnet",
         "subnetclient",
         "visit",
         "webaddress",

@@ -1,0 +1,78 @@
+"""The private network of a deployment: the orchestrator's plan, and the part that each node of this site has in it."""
+
+from __future__ import annotations
+
+from django.db import models
+from django.utils import timezone
+
+from deployments.subnet.rules.parties import Memory, Outage
+from deployments.subnet.rules.wire import Plan, Report
+from node.models import Node
+
+
+class Subnet(models.Model):
+    """The private network of a deployment that this site orchestrates, and that has more than one member.
+
+    It outlasts the end of the deployment without any key, so that a later start has the same addresses.
+    """
+
+    deployment = models.OneToOneField(
+        "deployments.Deployment", primary_key=True, on_delete=models.CASCADE, related_name="subnet"
+    )
+    plan = models.JSONField(default=dict, blank=True, help_text="Empty while there are too few members.")
+    reports = models.JSONField(
+        default=dict, blank=True, help_text="The last report of each member, by its id."
+    )
+    memory = models.JSONField(default=dict, blank=True, help_text="The facts that the next plan needs.")
+    troubles = models.JSONField(
+        default=dict, blank=True, help_text="Why machines are not in the network, by their peer ids."
+    )
+
+    def __str__(self) -> str:
+        return f"private network of {self.deployment_id[:8]}"
+
+    @property
+    def planned(self) -> Plan:
+        """Its `plan`, parsed."""
+        return Plan.model_validate(self.plan or {"generation": 1})
+
+    @property
+    def reported(self) -> dict[str, Report]:
+        """Its `reports`, parsed."""
+        return {key: Report.model_validate(one) for key, one in self.reports.items()}
+
+    @property
+    def remembered(self) -> Memory:
+        """Its `memory`, parsed."""
+        return Memory.model_validate(self.memory)
+
+    @property
+    def outages(self) -> tuple[Outage, ...]:
+        """The pairs of machines that have no way to each other."""
+        return self.remembered.outages
+
+
+class Router(models.Model):
+    """A node of this site as a member of the network of a deployment or a job. The node leaves when the row is gone."""
+
+    deployment = models.ForeignKey("deployments.Deployment", on_delete=models.CASCADE, related_name="routers")
+    node = models.ForeignKey(Node, on_delete=models.CASCADE, related_name="routers")
+    plan = models.JSONField(help_text="The plan that the node has to carry out.")
+    report = models.JSONField(null=True, blank=True, help_text="The state that the node has reported last.")
+    changed_at = models.DateTimeField(default=timezone.now, help_text="When the plan last changed.")
+
+    class Meta:
+        constraints = [models.UniqueConstraint(fields=["deployment", "node"], name="one_router_a_node")]
+
+    def __str__(self) -> str:
+        return f"router of {self.deployment_id[:8]} on {self.node}"
+
+    @property
+    def planned(self) -> Plan:
+        """Its `plan`, parsed."""
+        return Plan.model_validate(self.plan)
+
+    @property
+    def reported(self) -> Report | None:
+        """Its `report`, parsed."""
+        return Report.model_validate(self.report) if self.report else None

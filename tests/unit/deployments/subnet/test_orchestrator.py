@@ -1,0 +1,258 @@
+"""The engine gives a deployment on several machines one network, and keeps it in step with the instances."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from ipaddress import IPv4Address, IPv4Network
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.engine.advance import deployment_advance
+from deployments.engine.due import under_way
+from deployments.engine.wishes import deployment_start
+from deployments.manifest import manifest_of
+from deployments.models import Allocation, Deployment, Router, Subnet
+from deployments.nodes.services.loss import node_beat
+from deployments.rules import states
+from deployments.selectors import warnings_of
+from deployments.services.stop import stop_ask
+from deployments.subnet.rules.shares import addresses_in
+from deployments.subnet.rules.wire import Holding, Name, Plan, Report, Segment
+from deployments.subnet.services import reported
+from node.models import Node
+from node.outside import OUTSIDE
+from tests.unit.deployments import world
+from tests.unit.deployments.subnet.routers import Machines, spread, with_engine
+from tests.unit.deployments.updating import changed
+
+pytestmark = pytest.mark.django_db
+Nodes = tuple[Node, Node, Node]
+
+
+@pytest.fixture
+def nodes(monkeypatch: pytest.MonkeyPatch) -> Nodes:
+    """The host and two further machines, each with an engine of its own."""
+    monkeypatch.setattr(OUTSIDE, "probe", None)
+    host, left, right = (with_engine(world.make_node()) for _ in range(3))
+    monkeypatch.setenv("DMS_NODE_ID", str(host.pk))
+    for node in (left, right):
+        node_beat(node, timezone.now(), starting=True)
+    return host, left, right
+
+
+@pytest.fixture
+def machines() -> Machines:
+    return Machines()
+
+
+def submitted(nodes: Nodes, **root: Any) -> Deployment:
+    tree = spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, **root)
+    return world.submit(nodes[0], world.make_owner(), tree)
+
+
+def plan() -> Plan:
+    return Subnet.objects.get().planned
+
+
+def address_of(name: str) -> IPv4Address:
+    (address,) = (one.address for one in plan().names if one.name == name)
+    return address
+
+
+def timeline(deployment: Deployment) -> str:
+    return "\n".join(deployment.events.values_list("text", flat=True))
+
+
+def outages_last(seconds: float) -> None:
+    row = Subnet.objects.get()
+    for one in row.memory["outages"]:
+        one["since"] = (timezone.now() - timedelta(seconds=seconds)).isoformat()
+    row.save()
+
+
+def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: Machines) -> None:
+    deployment = submitted(nodes)
+    machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
+    assert machines.settle(deployment).status == states.COMMITTING
+    assert not Allocation.objects.exclude(execution_id="").exists()
+    machines.cut.clear()
+    deployment = machines.settle(deployment)
+    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
+    assert {one.name for one in plan().names} == {"web", "db"}
+    assert [row.planned for row in Router.objects.all()] == [plan()] * 2
+    assert under_way(nodes[0], timezone.now()) == []
+
+
+def test_the_wait_for_routers_ends_with_a_line_on_the_timeline(nodes: Nodes) -> None:
+    deployment = submitted(nodes)
+    assert deployment_advance(deployment.pk) == states.COMMITTING
+    assert under_way(nodes[0], timezone.now()) == [deployment.pk]
+    Allocation.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.subnet_wait_s))
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert timeline(deployment).count("starting without the whole private network: the router on box") == 1
+
+
+def test_a_deployment_on_one_machine_has_no_router(nodes: Nodes, machines: Machines) -> None:
+    tree = spread({"web": nodes[1].peer_id, "db": nodes[1].peer_id})
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    assert (deployment.status, deployment.has_subnet, Router.objects.count()) == (states.RUNNING, False, 0)
+
+
+@pytest.mark.parametrize("engine", ["", "the same"])
+def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes, engine: str) -> None:
+    Node.objects.update(router_engine=engine)
+    deployment = submitted(nodes)
+    assert deployment_advance(deployment.pk) == states.PROVISIONING
+    deployment.refresh_from_db()
+    assert "names do not reach across" in warnings_of(deployment)[0].message
+    assert not Router.objects.exists() and not Subnet.objects.exists()
+
+
+def test_a_third_machine_that_cannot_route_leaves_the_others_connected(
+    nodes: Nodes, machines: Machines
+) -> None:
+    Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
+    tree = spread(dict(zip(("old", "web", "db"), (one.peer_id for one in nodes), strict=True)))
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    assert {one.name for one in plan().names} == {"web", "db"}
+    assert f"{nodes[0].name} runs an earlier release" in warnings_of(deployment)[0].message
+
+
+def test_a_subnet_that_one_machine_cannot_have_is_replaced(nodes: Nodes, machines: Machines) -> None:
+    deployment = submitted(nodes)
+    deployment_advance(deployment.pk)
+    first = machines.routes[nodes[2].peer_id] = plan().segments[0].subnet
+    deployment = machines.settle(deployment)
+    assert plan().segments[0].subnet != first
+    assert (deployment.status, warnings_of(deployment)) == (states.RUNNING, [])
+
+
+@pytest.mark.parametrize("fault", ["routes", "problem"])
+def test_a_machine_that_says_it_cannot_join_is_not_waited_for(
+    nodes: Nodes, machines: Machines, fault: str
+) -> None:
+    if fault == "routes":
+        machines.routes[nodes[2].peer_id] = IPv4Network("10.0.0.0/8")
+    else:
+        machines.odd[nodes[2].peer_id] = {"problem": "it has no /dev/net/tun", "public_key": None}
+    deployment = machines.settle(submitted(nodes))
+    assert deployment.status == states.RUNNING
+    why = "cannot have the subnet" if fault == "routes" else "no /dev/net/tun"
+    assert why in warnings_of(deployment)[0].message and why in timeline(deployment)
+
+
+def test_spreading_later_keeps_the_subnet_and_the_addresses(nodes: Nodes, machines: Machines) -> None:
+    first = nodes[1]
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), spread({"web": first.peer_id})))
+    changed(deployment, spread({"web": first.peer_id, "db": nodes[2].peer_id}))
+    deployment_advance(deployment.pk)
+    assert plan().segments == ()
+    segment, address = Segment(subnet=IPv4Network("10.219.4.0/22")), IPv4Address("10.219.6.1")
+    held = (Holding(segment=segment, addresses=(address,)),)
+    reported(deployment.pk, first.pk, Report(member=first.peer_id, generation=1, holdings=held))
+    machines.addresses[first.peer_id, "web"] = address
+    deployment_advance(deployment.pk)
+    assert machines.settle(deployment).status == states.RUNNING
+    assert (plan().segments, address_of("web")) == ((segment,), address)
+    assert deployment.instances.filter(name="web").count() == 1
+
+
+@pytest.mark.parametrize("target", [0, 1], ids=["to a third machine", "to the other one"])
+def test_a_name_follows_its_allocation_and_the_old_address_leads_there(
+    nodes: Nodes, machines: Machines, target: int
+) -> None:
+    deployment = machines.settle(submitted(nodes))
+    old, web = address_of("db"), address_of("web")
+    changed(deployment, spread({"web": nodes[1].peer_id, "db": nodes[target].peer_id}))
+    assert machines.settle(deployment).status == states.RUNNING
+    assert address_of("db") in addresses_in(plan().member(nodes[target].peer_id).shares[0])
+    assert [(one.old, one.new) for one in plan().forwards] == [(old, address_of("db"))]
+    assert address_of("web") == web
+    assert {row.node for row in Router.objects.all()} == {nodes[1], nodes[target]}
+
+
+def test_the_last_machine_loses_its_router(nodes: Nodes, machines: Machines) -> None:
+    deployment = machines.settle(submitted(nodes))
+    changed(deployment, spread({"web": nodes[1].peer_id}))
+    deployment = machines.settle(deployment)
+    assert (deployment.has_subnet, Router.objects.count(), Subnet.objects.count()) == (False, 0, 0)
+
+
+def test_no_key_outlasts_the_end_and_a_later_start_has_the_same_addresses(
+    nodes: Nodes, machines: Machines
+) -> None:
+    deployment = machines.settle(submitted(nodes))
+    before = plan()
+    stop_ask(deployment, "enough")
+    assert machines.settle(deployment).status == states.COMPLETED
+    assert (Router.objects.count(), Subnet.objects.get().reports) == (0, {})
+    assert [(one.public_key, one.endpoints) for one in plan().members] == [(None, ())] * 2
+    deployment_start(deployment.pk, actor="", name="alice", now=timezone.now())
+    assert Router.objects.count() == 2
+    assert machines.settle(deployment).status == states.RUNNING
+    assert (plan().segments, plan().members, plan().names) == (before.segments, before.members, before.names)
+
+
+def test_the_timeline_says_since_when_there_is_no_way_and_when_there_is_one_again(
+    nodes: Nodes, machines: Machines
+) -> None:
+    Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
+    deployment = machines.settle(submitted(nodes))
+    machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
+    machines.settle(deployment)
+    assert "no way between" not in timeline(deployment)
+    assert under_way(nodes[0], timezone.now()) == [deployment.pk]
+    outages_last(NUMBERS.subnet_down_s)
+    machines.settle(machines.settle(deployment))
+    assert timeline(deployment).count("no way between") == 1
+    assert under_way(nodes[0], timezone.now()) == []
+    machines.cut.clear()
+    assert warnings_of(machines.settle(deployment)) == []
+    assert timeline(deployment).count("reach each other again") == 1
+
+
+def test_the_orchestrator_relays_for_two_machines_without_a_way(nodes: Nodes, machines: Machines) -> None:
+    machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
+    deployment = machines.settle(submitted(nodes))
+    assert plan().member(nodes[0].peer_id) is None
+    outages_last(NUMBERS.subnet_direct_s)
+    assert machines.settle(deployment).status == states.RUNNING
+    assert [one.by for one in plan().relays] == [nodes[0].peer_id]
+    assert not plan().member(nodes[0].peer_id).host
+    machines.cut.clear()
+    machines.settle(deployment)
+    assert plan().relays == ()
+
+
+def test_a_machine_cannot_take_the_name_or_the_address_of_another(nodes: Nodes, machines: Machines) -> None:
+    deployment = machines.settle(submitted(nodes))
+    before, web, db = plan(), address_of("web"), address_of("db")
+    names = (Name(name="db", address=db), Name(name="web", address=db), Name(name="db", address=web))
+    held = (Holding(segment=before.segments[0], addresses=(db, web)),)
+    machines.odd[nodes[2].peer_id] = {"names": (*names, Name(name="pypi.org", address=db)), "holdings": held}
+    machines.settle(deployment)
+    assert plan() == before
+
+
+def test_subnet_join_makes_the_orchestrator_a_member_beside_one_machine(
+    nodes: Nodes, machines: Machines
+) -> None:
+    tree = spread({"web": nodes[1].peer_id}, subnet={"join": True})
+    assert machines.settle(world.submit(nodes[0], world.make_owner(), tree)).status == states.RUNNING
+    assert {one.id: one.host for one in plan().members} == {nodes[0].peer_id: True, nodes[1].peer_id: False}
+
+
+def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, machines: Machines) -> None:
+    deployment = machines.settle(submitted(nodes))
+    for name in ("web", "db"):
+        Allocation.objects.filter(name=name).update(priv_addr=str(address_of(name)))
+    said, subnet = manifest_of(deployment)["subnet"], plan().segments[0].subnet
+    assert (said["cidr"], said["gateway_ip"], said["broadcast_ip"]) == tuple(
+        map(str, (subnet, subnet[1], subnet[-1]))
+    )
+    db = said["index_routing_table"]["at-db.db"]
+    assert (said["dns_records"]["db.internal"], said["routing_table"][db]) == (db, nodes[2].peer_id)
+    assert said["used_ips"][db] and len(said["used_ips"]) == 4
