@@ -13,6 +13,7 @@ from deployments.content.services import Counts
 from deployments.engine.update.changes import refuse_change
 from deployments.ensemble import parse
 from deployments.ensemble.copies import ALIASES, copy_named, names_adopted, services_of
+from deployments.ensemble.groups import groups_of, ranked
 from deployments.ensemble.model import AllocationSpec, Ensemble
 from deployments.ensemble.problems import suggest
 from deployments.ensemble.text.editing import Path, data_of, top_of, with_values
@@ -85,6 +86,8 @@ def _as_it_runs(scaled: Ensemble, running: Ensemble) -> Ensemble:
         specs[name] = replace(
             had or spec, depends_on=spec.depends_on, wait_for=spec.wait_for, copy_of=spec.copy_of
         )
+    for copies in groups_of(specs.values()).values():
+        specs |= {copy.name: copy for copy in ranked(copies)}
     nodes = {
         name: replace(node, peer=running.nodes.get(name, node).peer) for name, node in scaled.nodes.items()
     }

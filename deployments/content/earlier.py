@@ -15,8 +15,8 @@ from deployments.ensemble.graph import starts_sooner
 from deployments.ensemble.members.container import BUNDLE, FILES, KEEP, KEEPING
 from deployments.ensemble.model import AllocationSpec, Ensemble, PortSpec
 from deployments.rules.versions import content_of
+from deployments.translate.grouping import NODE
 from deployments.translate.naming import mentions
-from deployments.translate.service import NODE
 
 
 def is_earlier(spec: AllocationSpec) -> bool:

@@ -12,6 +12,7 @@ from functools import cached_property
 
 from deployments.allocation.rules.health import Unwaited
 from deployments.engine.subjects import Instance, Job, Machine, Move, Part, Predecessor, Update
+from deployments.ensemble.groups import groups_of
 from deployments.ensemble.model import UpdateSpec
 from deployments.rules.reasons import Line
 from deployments.rules.states import (
@@ -85,6 +86,8 @@ class Facts:
     predecessors: tuple[Predecessor, ...] = ()
     update: Update | None = None
     moved_at: datetime | None = None  # the end of the last move; only read if an instance has notice
+    # When the runs of each group have failed; only read while an instance counts as failed.
+    group_failures: Mapping[str, tuple[datetime, ...]] = field(default_factory=dict)
     covered: frozenset[str] = frozenset()  # in `primaries`: the ensemble nodes that have a standby
 
     status: Status = Status.PREPARING
@@ -120,6 +123,12 @@ class Facts:
     def redundant(self) -> bool:
         """Whether the wanted version asks for standbys."""
         return any(one.standbys for one in self.version.values())
+
+    @cached_property
+    def groups(self) -> Mapping[str, tuple[str, ...]]:
+        """The names of the copies of each group. Only the orchestrator knows all of them."""
+        found = groups_of(one.spec for one in self.version.values()) if self.job is None else {}
+        return {service: tuple(copy.name for copy in copies) for service, copies in found.items()}
 
     @cached_property
     def spares(self) -> tuple[Instance, ...]:

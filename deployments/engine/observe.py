@@ -11,7 +11,7 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from django.db.models import Exists, OuterRef, Q
+from django.db.models import Exists, Min, OuterRef, Q
 
 from capabilities.rules.numbers import NUMBERS
 from capabilities.selectors import site_context
@@ -25,7 +25,7 @@ from deployments.engine.update.course import moved_at, update_of
 from deployments.models import Deployment
 from deployments.queue.services.queue import right_lost
 from deployments.remote.rules.parts import refusal_lines
-from deployments.rules.failures import ENDED_THERE
+from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
 from deployments.rules.states import (
     ALLOCATION_TERMINAL,
     UNFINISHED,
@@ -103,9 +103,25 @@ def observe(deployment: Deployment, now: datetime, bidding: Bidding = None) -> F
         begun = begun_at(deployment)
         ended = deployment.instances.filter(reason__in=ENDED_THERE, created_at__gte=begun)
         facts = replace(facts, begun_at=begun, setbacks=ended.order_by().values("round").distinct().count())
+    if facts.groups and any(one.status is AllocationStatus.FAILED for one in instances):
+        facts = replace(facts, group_failures=_group_failures(deployment, facts))
     # An instance may go missing again within this step.
     placing = facts.missing or facts.status is Status.UPDATING or facts.redundant
     return _with_round(deployment, facts) if deployment.attempt and placing else facts
+
+
+def _group_failures(deployment: Deployment, facts: Facts) -> dict[str, tuple[datetime, ...]]:
+    """Return when each run of a group has failed. Its copies are placed in one round."""
+    failed = deployment.instances.filter(
+        status=AllocationStatus.FAILED,
+        version=deployment.version_id,
+        ended_at__gte=begun_at(deployment),
+    ).exclude(reason__in={*OF_THE_MACHINE, *ENDED_THERE, Cause.NODE_LOST})
+    runs = failed.order_by().values("round").annotate(at=Min("ended_at")).order_by("at")
+    return {
+        service: tuple(runs.filter(name__in=names).values_list("at", flat=True))
+        for service, names in facts.groups.items()
+    }
 
 
 def _version(deployment: Deployment) -> tuple[Mapping[str, Wanted], str]:

@@ -22,6 +22,7 @@ from deployments.engine.rules import (
     retiring,
     standby,
     starting,
+    together,
     updating,
 )
 from deployments.engine.rules.status import with_status
@@ -36,6 +37,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     # Which things are known to be over?
     losing.silent_sites,  # A site is lost once its leases must have run out.
     losing.on_lost_machines,  # What has certainly ended on a lost node or site is written off. The rest waits.
+    together.after_failure,  # A group ends with one of its copies, and may run again.
     ending.fail,  # A launch fails with one of its instances, at its deadline, or without a place.
     updating.judge,  # For the same causes an update goes back.
     moving.on_notice,  # The owners of a machine want it back soon.
@@ -51,6 +53,7 @@ AT_ORCHESTRATOR: Final[tuple[Rule, ...]] = (
     starting.take_over,  # Its successor has run beside it, and is up.
     retiring.dropped,  # The new version does not have it, and works.
     retiring.left_behind,  # An ensemble node moves as a whole.
+    together.follow,  # So does a group.
     # Which may run? A new instance holds room, stands by while another is in its way, and then runs.
     starting.resume,
     moving.copy,

@@ -19,6 +19,7 @@ from deployments.allocation.services.recovery import START
 from deployments.consent.selectors import demand_return
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
+from deployments.ensemble.groups import with_their_groups
 from deployments.models import Allocation, Deployment
 from deployments.open.publishing import publications_pass_on
 from deployments.quota.services import demand_in, enforce
@@ -38,10 +39,13 @@ Status = Allocation.Status
 
 
 def allocation_stop_ask(allocation: Allocation, *, actor: str, name: str) -> None:
-    """Ask for the end of an allocation. It frees its resources, and recovery does not restart it."""
+    """Ask for the end of an allocation. It frees its resources, and recovery does not restart it.
+
+    Like every wish for a copy of a group, it holds for the whole group.
+    """
     with _wishing(allocation) as (deployment, row):
         _refuse_ended(deployment, row)
-        rows = Allocation.objects.filter(pk=row.pk)
+        rows = Allocation.objects.filter(pk__in=[one.pk for one in _with_group(deployment, row)])
         instances.stop(deployment, rows, Desired.STOP, f"asked for by {name}", timezone.now())
         record(
             deployment, EventKind.ALLOCATION, f"{name} asked to stop {row}"[:160], allocation=row, actor=actor
@@ -75,7 +79,12 @@ def allocations_restart_ask(allocations: Sequence[Allocation], *, actor: str, na
 
 
 def _restart(deployment: Deployment, row: Allocation, actor: str, name: str) -> None:
-    if row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
+    copies = _with_group(deployment, row)
+    if len(copies) > 1 and row.desired not in (Desired.HOLD, Desired.STANDBY):
+        # New instances start only when all of these have ended, so none of them meets a copy of the former run.
+        rows = Allocation.objects.filter(pk__in=[one.pk for one in copies])
+        instances.stop(deployment, rows, Desired.RETIRE, f"asked for by {name}", timezone.now())
+    elif row.status == Status.PENDING and row.desired == Desired.RUN and not row.node.site:
         Allocation.objects.filter(pk=row.pk, restart_at__isnull=False).update(restart_at=timezone.now())
         wake(START, row.pk, queue=node_queue(row.node_id))
     elif row.desired not in (Desired.HOLD, Desired.STANDBY):  # those have their first attempt before them
@@ -98,7 +107,8 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
         return
     with _wishing(allocation) as (deployment, row):
         if row.startable and row.desired != Desired.RETIRE:
-            demand_return(deployment, [row])
+            copies = [one for one in _with_group(deployment, row) if one.desired != Desired.RETIRE]
+            demand_return(deployment, copies)
             record(
                 deployment,
                 EventKind.ALLOCATION,
@@ -106,7 +116,16 @@ def allocation_start_ask(allocation: Allocation, *, actor: str, name: str) -> No
                 allocation=row,
                 actor=actor,
             )
-            instances.again(deployment, row, f"started by {name}", timezone.now())
+            for one in copies:
+                instances.again(deployment, one, f"started by {name}", timezone.now())
+
+
+def _with_group(deployment: Deployment, row: Allocation) -> list[Allocation]:
+    """Return an instance with the other copies of its group. A provider leaves groups to their orchestrator."""
+    others = with_their_groups(ensemble_in(deployment.version_id), [row.name]) - {row.name}
+    if deployment.site or not others:
+        return [row]
+    return [row, *deployment.allocations.filter(name__in=others).select_related("node")]
 
 
 @contextmanager
@@ -176,6 +195,8 @@ def deployment_start(
         unfinished = [row for row in rows if row.status != Status.COMPLETED]
         starting = unfinished if changed else unfinished or rows
         starting = [row for row in rows if row.pk in chosen] if chosen and not before else starting
+        together = with_their_groups(ensemble, (row.name for row in starting))
+        starting = [row for row in rows if row.name in together]
         demand_return(deployment, (row for row in starting if row.desired != Desired.RETIRE))
         reopen(deployment, now + timedelta(seconds=deadline_seconds(deadline_s)))
         deployment.predecessors = predecessors

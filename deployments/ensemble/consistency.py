@@ -296,6 +296,7 @@ def _dependencies(ensemble: Ensemble, node_of: dict[str, str], report: Report, p
             item: str | int = other if other in spec.wait_for else index
             path = join(join(join("allocations", name), member), item)
             mark = places.mark("allocations", name, member, item)
+            far = name in node_of and other in node_of and node_of[name] != node_of[other]
             if other == name:
                 sound = False
                 report.error(path, mark, f"allocation {name} depends on itself", "remove the line")
@@ -303,12 +304,13 @@ def _dependencies(ensemble: Ensemble, node_of: dict[str, str], report: Report, p
                 report.error(
                     path, mark, f"no allocation {other[:60]!r}", report.suggest(other, ensemble.allocations)
                 )
-            elif name in node_of and other in node_of and node_of[name] != node_of[other]:
+            elif far and (other not in spec.wait_for or other == spec.network_of):
+                across = "" if other == spec.network_of else f", or write `wait_for: {{{other}: healthy}}`"
                 report.error(
                     path,
                     mark,
                     f"{name} is on node {node_of[name]}, but {other}, which it depends on, on {node_of[other]}",
-                    "put both on the same node",
+                    f"put both on the same node{across}",
                 )
             elif spec.wait_for.get(other) == COMPLETED != ensemble.allocations[other].ready_when:
                 hint = f"give {other} `type: task` and `ready_when: completed`"

@@ -12,6 +12,7 @@ from dataclasses import replace
 from itertools import count, islice
 from typing import Final
 
+from deployments.ensemble.groups import ranked
 from deployments.ensemble.model import (
     SHARED_NETWORK,
     AllocationSpec,
@@ -32,17 +33,23 @@ Names = Mapping[str, Sequence[str]]
 def expanded(written: Ensemble) -> Ensemble:
     """Return the ensemble with copies in the place of each allocation that has `replicas`."""
     specs = written.allocations
-    if all(spec.replicas == 1 and not spec.spread for spec in specs.values()):
+    if not any(spec.spread or has_copies(spec) for spec in specs.values()):
         return written
     taken = {name.lower() for spec in specs.values() for name in (spec.name, spec.dns_name)}
     copies = {
         name: list(islice(_free_copies(spec, taken), spec.replicas))
-        if spec.replicas != 1
+        if has_copies(spec)
         else [replace(spec, spread=False)]
         for name, spec in specs.items()
     }
+    copies |= {name: ranked(copies[name]) for name, spec in specs.items() if spec.group and has_copies(spec)}
     ensemble = _with(written, copies)
     return _spread(ensemble, [copy.name for name in specs if specs[name].spread for copy in copies[name][1:]])
+
+
+def has_copies(spec: AllocationSpec) -> bool:
+    """Say whether an allocation as it was written becomes numbered copies. A group does so even with one."""
+    return spec.replicas != 1 or (spec.group and not spec.copy_of)
 
 
 def names_adopted(ensemble: Ensemble, running: Ensemble) -> Ensemble:
@@ -53,6 +60,8 @@ def names_adopted(ensemble: Ensemble, running: Ensemble) -> Ensemble:
     before, adopted = services_of(running), {}
     for service, (first, *_) in services_of(ensemble).items():
         had = before.get(service, [])
+        if first.group:
+            continue  # its copies know each other's names, and are all replaced
         if not had or not all(one.name == service or _NUMBER.search(one.name) for one in (first, had[0])):
             continue
         if first.name == had[0].name:
@@ -72,12 +81,13 @@ def services_of(ensemble: Ensemble) -> dict[str, list[AllocationSpec]]:
 
 
 def nodes_apart(ensemble: Ensemble) -> list[list[str]]:
-    """Return the ensemble nodes of each service whose copies are on several."""
+    """Return the ensemble nodes of each service whose copies are on several, and all nodes if they are spread."""
     found: dict[str, dict[str, None]] = {}
     for node in ensemble.nodes.values():
         for name in node.allocations:
             found.setdefault(ensemble.allocations[name].service, {})[node.name] = None
-    return [list(nodes) for nodes in found.values() if len(nodes) > 1]
+    sets = [*found.values(), ensemble.nodes if ensemble.spread_evenly else {}]
+    return [list(nodes) for nodes in sets if len(nodes) > 1]
 
 
 def copy_named(spec: AllocationSpec, name: str) -> AllocationSpec:
@@ -169,8 +179,11 @@ def _spread(ensemble: Ensemble, leaving: Sequence[str]) -> Ensemble:
             edges += (replace(edge, source=own) for edge in ensemble.edges if edge.source == node.name)
             edges += (replace(edge, target=own) for edge in ensemble.edges if edge.target == node.name)
         nodes[node.name] = _holding(node, [name for name in node.allocations if name not in gone])
-    nothing = dict.fromkeys(gone, ())
-    specs = {name: spec.with_dependencies(nothing) for name, spec in ensemble.allocations.items()}
+    # Only a condition reaches another node. Any copy of a service can answer, but a group counts as a whole.
+    specs = {}
+    for name, spec in ensemble.allocations.items():
+        awaited = {other for other in spec.wait_for if ensemble.allocations[other].group}
+        specs[name] = spec.with_dependencies(dict.fromkeys(gone.intersection(spec.depends_on) - awaited, ()))
     return replace(ensemble, allocations=specs, nodes=nodes, edges=tuple(edges))
 
 

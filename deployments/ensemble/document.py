@@ -33,6 +33,7 @@ def ensemble_document(ensemble: model.Ensemble) -> dict[str, Any]:
         "escalation_strategy": ensemble.escalation_strategy,
         "max_runtime": ensemble.max_runtime_ns,
         "spread": ensemble.spread,
+        "spread_evenly": ensemble.spread_evenly,
         "weights": dict(ensemble.weights),
         "egress": ensemble.egress,
     }
@@ -60,6 +61,7 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "max_runtime": spec.max_runtime_ns,
         "results": list(spec.results),
         "copy_of": spec.copy_of,
+        "group": spec.group,
         "update": _update_document(spec.update) if spec.update else None,
         "rollback": _update_document(spec.rollback) if spec.rollback else None,
         "revision": spec.revision,
@@ -198,6 +200,7 @@ def ensemble_of(document: Mapping[str, Any]) -> model.Ensemble:
             escalation_strategy=body.get("escalation_strategy", ""),
             max_runtime_ns=body.get("max_runtime", 0),
             spread=body.get("spread", False),
+            spread_evenly=body.get("spread_evenly", False),
             weights=dict(body.get("weights", {})),
             egress=body.get("egress", ""),
         )
@@ -229,6 +232,7 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         max_runtime_ns=body.get("max_runtime", 0),
         results=tuple(body.get("results", ())),
         copy_of=body.get("copy_of", ""),
+        group=body.get("group", False),
         update=_update_of(body.get("update")),
         rollback=_update_of(body.get("rollback")),
         revision=body.get("revision", ""),

@@ -20,6 +20,18 @@ def levels(ensemble: Ensemble) -> dict[str, int]:
     return levels_of({name: spec.depends_on for name, spec in ensemble.allocations.items()})
 
 
+def far_dependencies(ensemble: Ensemble) -> dict[str, tuple[str, ...]]:
+    """Return the dependencies on other ensemble nodes, for each allocation that has any."""
+    homes = {name: node.name for node in ensemble.nodes.values() for name in node.allocations}
+    found = {
+        name: tuple(
+            other for other in ensemble.allocations[name].depends_on if homes.get(other, home) != home
+        )
+        for name, home in homes.items()
+    }
+    return {name: others for name, others in found.items() if others}
+
+
 def starts_sooner(spec: AllocationSpec, specs: Mapping[str, AllocationSpec]) -> bool:
     """Say whether one of an allocation's conditions is known to hold before a plain `depends_on` would."""
 

@@ -212,6 +212,7 @@ class AllocationSpec:
     folders that the site keeps when an attempt ends. `copy_of` names the service of which it is one of several copies.
     `wait_for` has a condition for some of `depends_on`, which then counts in the place of their `ready_when`.
     Only `Parsed.written` has `replicas` and `spread`: the parser makes copies of them.
+    With `group`, the copies know their ranks, and start together.
     The site draws a new `revision` whenever a version changes what it runs, be that only a secret's value.
     """
 
@@ -236,6 +237,7 @@ class AllocationSpec:
     copy_of: str = ""
     replicas: int = 1
     spread: bool = False
+    group: bool = False
     update: UpdateSpec | None = None
     rollback: UpdateSpec | None = None
     revision: str = ""
@@ -394,6 +396,7 @@ class Ensemble:
     escalation_strategy: str = ""
     max_runtime_ns: int = 0
     spread: bool = False
+    spread_evenly: bool = False
     weights: Mapping[str, float] = field(default_factory=dict)
     egress: str = ""
 

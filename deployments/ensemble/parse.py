@@ -226,6 +226,7 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
         escalation_strategy=top.choice("escalation_strategy", ESCALATIONS, ""),
         max_runtime_ns=read_max_runtime(top),
         spread=bool(top.boolean("spread")),
+        spread_evenly=bool(top.boolean("spread_evenly")),
         weights=root_members.read_weights(top),
         egress=top.choice(EGRESS, (NO_EGRESS,), ""),
     )

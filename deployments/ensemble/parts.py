@@ -8,6 +8,7 @@ from typing import Any
 
 from capabilities.rules.version import reaches
 from deployments.ensemble.copies import ports_apart
+from deployments.ensemble.graph import far_dependencies
 from deployments.ensemble.members.container import FILES, KEEPING, KEEPING_SINCE, MODIFIED
 from deployments.ensemble.model import (
     END,
@@ -26,7 +27,8 @@ from node.machine.rules.binding import is_loopback
 def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with only these ensemble nodes and what belongs to them.
 
-    Pins, locations, standbys and edges are left out: they concern the placement, which is over.
+    Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
+    between ensemble nodes, for which the orchestrator waits.
     """
     nodes = {
         name: replace(
@@ -41,6 +43,9 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     }
     kept = {item for spec in nodes.values() for item in spec.allocations}
     allocations = {name: spec for name, spec in ensemble.allocations.items() if name in kept}
+    for name, others in far_dependencies(ensemble).items():
+        if name in kept:
+            allocations[name] = allocations[name].with_dependencies(dict.fromkeys(others, ()))
     scripts = {item for spec in allocations.values() for item in spec.provision}
     supervisor = _supervised(ensemble.supervisor, kept) if ensemble.supervisor else None
     return replace(
@@ -50,6 +55,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
         edges=(),
         exclude_peers=(),
         spread=False,
+        spread_evenly=False,
         weights={},
         scripts={name: text for name, text in ensemble.scripts.items() if name in scripts},
         supervisor=supervisor,

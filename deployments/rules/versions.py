@@ -9,6 +9,7 @@ from dataclasses import asdict, astuple, dataclass, replace
 from typing import Any, Final
 
 from deployments.ensemble.document import allocation_document
+from deployments.ensemble.graph import far_dependencies
 from deployments.ensemble.members.container import EXPOSE, FILES, KEEP, MODIFIED, UNNAMED
 from deployments.ensemble.members.networks import attachments_of
 from deployments.ensemble.model import (
@@ -44,18 +45,21 @@ class Wanted:
     standbys: int = 0
     place: tuple[str, LocationSpec | None] = ("", None)  # the `peer` and the `location` of its ensemble node
     public: bool = False  # it has public ports
+    far: tuple[str, ...] = ()  # its dependencies on other ensemble nodes
     shared: bool = False  # it shares a network with another allocation
 
     def policy(self, *, back: bool = False) -> UpdateSpec:
         """Return how its instances are replaced by an update, or by one that goes `back`."""
         forth = self.spec.update or UpdateSpec()
-        return (self.spec.rollback or UpdateSpec(order=forth.order)) if back else forth
+        found = (self.spec.rollback or UpdateSpec(order=forth.order)) if back else forth
+        return replace(found, parallelism=0, max_failure_ratio=0.0) if self.spec.group else found
 
     def gap(self, *, back: bool = False) -> str:
         """Return why it cannot start beside the instance that it replaces, or "". Its node may know more reasons."""
         spec, order = self.spec, self.policy(back=back).order
         params = spec.execution.params
         binding = {
+            "its group starts together": spec.group,
             "a task runs only once at a time": spec.type == AllocationType.TASK,
             "its order is stop-first": order == STOP_FIRST,
             "it shares a network with another service": self.shared,
@@ -95,6 +99,7 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
         if spec.network_of
         for name in (spec.name, spec.network_of)
     }
+    far = far_dependencies(ensemble)
     return {
         name: Wanted(
             spec=ensemble.allocations[name],
@@ -105,6 +110,7 @@ def outline(ensemble: Ensemble) -> dict[str, Wanted]:
             standbys=node.redundancy,
             place=(node.peer, node.location),
             public=name in node.ports_by_allocation,
+            far=far.get(name, ()),
             shared=name in sharing,
         )
         for node in ensemble.nodes.values()
@@ -167,7 +173,9 @@ def canaries(before: Mapping[str, Wanted], after: Mapping[str, Wanted], count: i
     for name in changed:
         copies.setdefault(after[name].spec.copy_of, []).append(name)
     singles = copies.pop("", [])
-    chosen = [name for names in copies.values() for name in names[:count]] or singles[:count]
+    # A group cannot run in two versions.
+    first = (names if after[names[0]].spec.group else names[:count] for names in copies.values())
+    chosen = [name for names in first for name in names] or singles[:count]
     found: set[str] = set()
     while chosen:
         if (name := chosen.pop()) not in found:

@@ -10,9 +10,9 @@ from deployments.ensemble.model import COMPLETED, HEALTHY, IMAGE, KEEP, LIMIT, N
 from deployments.ensemble.names import ALIAS
 from deployments.ensemble.problems import Mark, join
 from deployments.translate.emit import Noted
-from deployments.translate.grouping import nodes_of
+from deployments.translate.grouping import SAME_NODE
 from deployments.translate.naming import Names
-from deployments.translate.notes import Notes
+from deployments.translate.notes import OWN, Notes
 from deployments.translate.ports import public_ports
 from deployments.translate.service import Service
 from deployments.translate.starting.order import Wait
@@ -73,6 +73,9 @@ def _settle_network(service: Service, known: dict[str, Service], notes: Notes) -
         del service.execution["network_mode"]
         return
     service.execution["network_mode"] = f"{SHARED_NETWORK}{name}"
+    if known[name].place.node != service.place.node:
+        said = f"it has the network of {name[:60]}, which is on another node"
+        notes.refuse(join(service.path, "network_mode"), service.mark, said, SAME_NODE)
     service.depends_on.setdefault(name, Wait(STARTED, service.mark))
 
 
@@ -142,8 +145,10 @@ def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> 
     found: dict[str, Any] = {"type": "task" if service.task else "service", "executor": "docker"}
     if service.replicas != 1:
         found["replicas"] = service.replicas
-    if service.spread:
+    if service.place.spread:
         found["spread"] = True
+    if service.place.group:
+        found["group"] = True
     policy: dict[str, Any] = {} if service.task else dict(service.restarts.of_execution())
     if aliases:
         policy["network_aliases"] = aliases
@@ -172,9 +177,10 @@ def _nodes(
     found: Assembly,
 ) -> dict[str, Any]:
     nodes: dict[str, Any] = {}
-    for name, members in nodes_of(services, notes).items():
+    for name, members in _by_node(services, notes).items():
         found.places[join("nodes", name)] = (members[0].path, members[0].mark)
         node: dict[str, Any] = {"allocations": [names[member.name] for member in members]}
+        node |= _wishes(members, notes)
         # A service without copies takes no port from one that runs.
         asking = sorted(members, key=lambda member: not member.replicas)
         ports = public_ports([(names[one.name], port) for one in asking for port in one.ports], notes, reach)
@@ -182,3 +188,33 @@ def _nodes(
             node["ports"] = ports
         nodes[name] = node
     return nodes
+
+
+def _by_node(services: list[Service], notes: Notes) -> dict[str, list[Service]]:
+    """Return the services of each ensemble node. A volume that two nodes share is an error."""
+    nodes: dict[str, list[Service]] = {}
+    first: dict[str, Service] = {}
+    for service in services:
+        nodes.setdefault(service.place.node, []).append(service)
+        # A folder of the host is each machine's own, as the author will expect.
+        # So is a folder beside the file that the service only reads.
+        kept = (one["src"] for one in service.volumes if not (one.get("stands_for") and one.get("read_only")))
+        for name in (source for source in kept if not source.startswith("/")):
+            other = first.setdefault(name, service)
+            if other.place.node != service.place.node:
+                said = f"it shares the volume {name} with {other.name[:60]}, which is on another node"
+                notes.refuse(join(service.path, OWN), service.mark, said, SAME_NODE)
+    return nodes
+
+
+def _wishes(members: list[Service], notes: Notes) -> dict[str, object]:
+    """Return the `peer` and the `location` of an ensemble node, on which its services have to agree."""
+    first: dict[str, Service] = {}
+    for service in members:
+        for key, value in service.place.wishes.items():
+            other = first.setdefault(key, service)
+            if other.place.wishes[key] != value:
+                said = f"it runs on one machine with {other.name[:60]}, which has another `{key}`"
+                hint = "write it once; services that share a volume, a folder or a `node` stay together"
+                notes.refuse(join(join(service.path, OWN), key), service.mark, said, hint)
+    return {key: service.place.wishes[key] for key, service in first.items()}

@@ -19,6 +19,7 @@ from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
 from deployments.translate.emit import header, least_bytes, lines
+from deployments.translate.grouping import places_of, read_spread
 from deployments.translate.network.container_names import add_container_names
 from deployments.translate.network.joined import Networks, join_networks
 from deployments.translate.notes import (
@@ -34,7 +35,7 @@ from deployments.translate.notes import (
 from deployments.translate.project.read import Contents, Model, Project
 from deployments.translate.project.unread import list_unread
 from deployments.translate.project.variables import DOTENV, Named, variables_of
-from deployments.translate.service import Service, machine_of, read_service
+from deployments.translate.service import Service, read_service
 from deployments.translate.starting.order import implied, needed
 from deployments.translate.storage.files import Beside, Carried
 from deployments.translate.storage.mounts import Sources, own_prefix, survey, with_volumes_from
@@ -137,7 +138,8 @@ def _translated(
     sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
-    services = _services(top, sources, carried, contents, variables, profiles)
+    spread = read_spread(top)
+    services = _services(top, sources, carried, contents, variables, profiles, spread=spread)
     top.rest(known=members.ROOT)
     for section in ("volumes", "networks", "configs", "secrets"):
         if (node := top.take(section)) is not None:
@@ -148,6 +150,8 @@ def _translated(
     made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
     if notes.errors:
         return _refused(notes, notes.errors)
+    if spread:
+        made.tree["spread_evenly"] = True
     if sources.external:
         made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
     return _proved(made, notes)
@@ -210,6 +214,8 @@ def _services(
     contents: Contents,
     variables: Variables[str, str],
     profiles: frozenset[str],
+    *,
+    spread: bool,
 ) -> list[Service]:
     notes = top.notes
     section = top.take("services")
@@ -234,7 +240,9 @@ def _services(
         name: with_volumes_from(node, join("services", name), whole, notes) for name, node in whole.items()
     }
     networks = Networks(top, whole)
-    survey(whole, wanted, machine_of, sources, carried)
+    placed = places_of(whole, sources, carried, spread=spread)
+    machines = {name: join("services", name) if one.spread else one.node for name, one in placed.items()}
+    survey(whole, wanted, machines, sources, carried)
     found, size = [], 0
     for name, node in whole.items():
         path, mark = join("services", name), section.mark_of(name)
@@ -245,6 +253,7 @@ def _services(
         places = networks.read(part)
         service = read_service(name, part, sources, carried, contents, variables)
         service.mark, service.depends_on = mark, before[name] | service.depends_on
+        service.place = placed[name]
         join_networks(part, service, places)
         list_unread(node, path, notes)
         repeated = [service.execution, service.volumes, service.health, service.aliases, service.sizing.gpus]

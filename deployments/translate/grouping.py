@@ -1,53 +1,174 @@
-"""Put services on ensemble nodes. A project is one node, because its services expect to find each other by name.
-
-Any file of an image may name another service, so only the author knows which services do without each other. They say
-it with `x-dms: {node: NAME}`.
-"""
+"""Put services on ensemble nodes. A project is one node, unless its author says otherwise with `x-dms`."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import posixpath
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import PurePosixPath
+from typing import Final
 
-from deployments.ensemble.members.networks import attachments_of
-from deployments.ensemble.problems import join
-from deployments.translate.naming import mentions
-from deployments.translate.notes import Notes
-from deployments.translate.service import OWN, Service
+from deployments.ensemble.model import SHARED_NETWORK
+from deployments.ensemble.names import NODE_NAME
+from deployments.ensemble.problems import Mark, join
+from deployments.ensemble.text.tree import Mapping as Map
+from deployments.formats.entries import PATH_MAX
+from deployments.translate.naming import Names
+from deployments.translate.notes import OWN, Notes, Part
+from deployments.translate.storage.files import Carried
+from deployments.translate.storage.mounts import Sources
+from deployments.translate.storage.relative import is_file
+from deployments.translate.storage.rows import read_row
 
-_SAME = f"give both the same `{OWN}: {{node: NAME}}`, or none"
-
-
-def nodes_of(services: Sequence[Service], notes: Notes) -> dict[str, list[Service]]:
-    """Return the services of each ensemble node, and note what cannot reach from one node to another."""
-    nodes: dict[str, list[Service]] = {}
-    for service in services:
-        nodes.setdefault(service.node, []).append(service)
-    if len(nodes) > 1:
-        _check_volumes(services, notes)
-        _check_names(services, notes)
-    return nodes
-
-
-def _check_volumes(services: Sequence[Service], notes: Notes) -> None:
-    first: dict[str, Service] = {}
-    for service in services:
-        # A folder of the host is each machine's own, as the author will expect.
-        for name in (volume["src"] for volume in service.volumes if not volume["src"].startswith("/")):
-            other = first.setdefault(name, service)
-            if other.node != service.node:
-                said = f"it shares the volume {name} with {other.name[:60]}, which is on another node"
-                notes.refuse(join(service.path, OWN), service.mark, said, _SAME)
+NODE: Final = "node1"
+SAME_NODE: Final = f"give both the same `{OWN}: {{node: NAME}}`, or none"
+_OF_SERVICE: Final = frozenset({"node", "peer", "location", "spread", "group"})
+_OF_LOCATION: Final = frozenset({"continent", "country", "city"})
 
 
-def _names(service: Service) -> list[str]:
-    in_networks = (name for one in attachments_of(service.execution) for name in one.aliases)
-    return [*in_networks, *service.aliases, service.name]
+@dataclass(frozen=True, slots=True)
+class Place:
+    """The `x-dms` of a service. `wishes` has the members `peer` and `location` for its ensemble node."""
+
+    node: str = ""
+    wishes: Mapping[str, object] = field(default_factory=dict)
+    spread: bool = False
+    group: bool = False
 
 
-def _check_names(services: Sequence[Service], notes: Notes) -> None:
-    called = {name.lower(): service for service in services for name in _names(service)}
-    for service in services:
-        for word in sorted(mentions(service.texts) & called.keys()):
-            if called[word].node != service.node:
-                said = f"it names {word[:60]}, which is on another node: names do not reach other machines"
-                notes.lost(join(service.path, OWN), service.mark, said, _SAME)
+def read_spread(top: Part) -> bool:
+    """Return whether the whole project is spread over machines."""
+    own = top.part(OWN)
+    if own is None:
+        return False
+    spread = _switch(own, "spread")
+    for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
+        own.take(key)
+        own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")
+    own.rest(known=_OF_SERVICE)
+    return spread
+
+
+def read_place(service: Part) -> Place:
+    """Return what a service says about its place."""
+    own = service.part(OWN)
+    if own is None:
+        return Place()
+    name = own.text("node")
+    if name and not NODE_NAME.fullmatch(name):
+        hint = "1 to 63 letters, digits, and inner - and _"
+        own.notes.refuse(own.at("node"), own.mark("node"), f"{name[:60]!r} is no name of a node", hint)
+    wishes = {"peer": own.text("peer"), "location": _location(own)}
+    given = {key: value for key, value in wishes.items() if value}
+    found = Place(name, given, _switch(own, "spread"), _switch(own, "group"))
+    own.rest(known=_OF_SERVICE)
+    return found
+
+
+def _switch(own: Part, key: str) -> bool:
+    text = own.text(key)
+    if not own.true(key) and text.lower() not in ("", "false", "no", "off", "0"):
+        own.notes.refuse(own.at(key), own.mark(key), f"{text[:40]!r} is no switch", "write true or false")
+    return own.true(key)
+
+
+def _location(own: Part) -> dict[str, list[dict[str, str]]]:
+    location = own.part("location")
+    if location is None:
+        return {}
+    found: dict[str, list[dict[str, str]]] = {}
+    for key in ("accept", "reject"):
+        for path, row in location.rows(key):
+            if not isinstance(row, Map):
+                own.notes.refuse(
+                    path, row.mark, "a location is a map", "write `- {continent: EU, country: DE}`"
+                )
+                continue
+            one = Part(own.notes, path, row)
+            found.setdefault(key, []).append(
+                {name: one.text(name) for name in row.items if name in _OF_LOCATION}
+            )
+            one.rest(known=_OF_LOCATION)
+    location.rest(known=frozenset({"accept", "reject"}))
+    return found
+
+
+def places_of(
+    services: Mapping[str, Map], sources: Sources, carried: Carried, *, spread: bool
+) -> dict[str, Place]:
+    """Return the place of each service, with the name of its node. Profiles change no service's node."""
+    # The faults are noted when the service is read.
+    parts = {name: Part(Notes(), join("services", name), node) for name, node in services.items()}
+    places = {name: read_place(part) for name, part in parts.items()}
+    ties = _ties(parts, sources, carried) if spread else iter(())
+    names = Names(Notes())
+    for name in sorted({NODE, *(place.node for place in places.values())} - {""}):
+        names.take(name, "", Mark())
+    for together in _joined(sorted(services), ties):
+        node = next((places[name].node for name in together if places[name].node), "")
+        if not node:
+            own = spread or places[together[0]].wishes
+            node = names.take(together[0], "", Mark()) if own else NODE
+        places |= {name: replace(places[name], node=places[name].node or node) for name in together}
+    return places
+
+
+def _joined(names: Sequence[str], ties: Iterator[tuple[str, str]]) -> list[list[str]]:
+    """Return the sets of names that the ties hold together, each in the order of `names`."""
+    leaders = {name: name for name in names}
+
+    def leader(name: str) -> str:
+        while leaders[name] != name:
+            leaders[name] = leaders[leaders[name]]
+            name = leaders[name]
+        return name
+
+    for one, other in ties:
+        leaders[leader(one)] = leader(other)
+    found: dict[str, list[str]] = {}
+    for name in names:
+        found.setdefault(leader(name), []).append(name)
+    return list(found.values())
+
+
+def _ties(parts: Mapping[str, Part], sources: Sources, carried: Carried) -> Iterator[tuple[str, str]]:
+    """Yield the pairs of services that need one machine: they share a network, a volume or a written folder."""
+    called = {part.text("container_name"): name for name, part in parts.items()}
+    volumes: dict[str, str] = {}
+    folders: list[tuple[str, str, bool]] = []
+    for name, part in parts.items():
+        mode = part.text("network_mode")
+        if mode.startswith((SHARED_NETWORK, "container:")):
+            other = mode.partition(":")[2]
+            other = other if mode.startswith(SHARED_NETWORK) else called.get(other, other)
+            yield name, other if other in parts else name
+        for path, item in part.rows("volumes"):
+            row = read_row(part.notes, path, item)
+            if row is None or not row.source:
+                continue
+            if row.kind == "volume":
+                yield name, volumes.setdefault(sources.declared.get(row.source) or row.source, name)
+            elif row.kind == "bind" and not (row.is_relative and is_file(row, carried)):
+                folders.append((name, row.source, not row.read_only))
+    yield from _sharing(folders, carried.real)
+
+
+def _sharing(
+    folders: Sequence[tuple[str, str, bool]], real: Callable[[str], str]
+) -> Iterator[tuple[str, str]]:
+    """Yield the pairs of services of which one writes to a folder that the other sees, in whole or in part."""
+    mounts = [
+        (
+            name,
+            PurePosixPath(posixpath.normpath(source if source[0] == "/" else real(source))[:PATH_MAX]),
+            writes,
+        )
+        for name, source, writes in folders
+    ]
+    writers = {place: name for name, place, writes in mounts if writes}
+    around = {up: name for place, name in writers.items() for up in place.parents}
+    readers = {place: name for name, place, _ in mounts if place in around}
+    for name, place, writes in mounts:
+        for up in (place, *place.parents):
+            if other := writers.get(up) or (up in readers and (writes or up == place) and readers[up]):
+                yield name, other

@@ -17,6 +17,8 @@ from deployments.ensemble.text.tree import Sequence as Rows
 from deployments.translate.project.shape import SILENT, below, general_of
 
 # The hint for a service that compose leaves out as well.
+# The member in which a file or a service says what only this program reads.
+OWN = "x-dms"
 LEFT_OUT = "--profile NAME takes it in"
 
 # Returns the text of a file beside the compose file, or None if it cannot be read.

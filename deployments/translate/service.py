@@ -9,15 +9,16 @@ from typing import Any
 from deployments.ensemble import limits
 from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.model import NO_NETWORK
-from deployments.ensemble.names import MAX_IMAGE, NODE_NAME, is_image
+from deployments.ensemble.names import MAX_IMAGE, is_image
 from deployments.ensemble.problems import Mark
 from deployments.translate import members
 from deployments.translate.allowed import to_allow
 from deployments.translate.build import read_build
 from deployments.translate.container import read_container
 from deployments.translate.environment import read_environment, read_label_files
+from deployments.translate.grouping import Place, read_place
 from deployments.translate.health import read_health
-from deployments.translate.notes import Part
+from deployments.translate.notes import OWN, Part
 from deployments.translate.ports import Port, read_ports
 from deployments.translate.project.read import Contents
 from deployments.translate.restarts import Restarts, read_restarts
@@ -30,8 +31,6 @@ from deployments.translate.storage.files import Carried
 from deployments.translate.storage.mounts import Sources, read_mounts
 from deployments.translate.updates import read_updates
 
-# The member in which a service says what only this program reads, and the node of a service that names none.
-OWN, NODE = "x-dms", "node1"
 # With these values of `network_mode`, Docker puts a container on its default bridge.
 BRIDGE_MODES = ("bridge", "default")
 # Other policies (daily, weekly, every_12h) ask the registry from time to time. They become `always`, which asks at
@@ -58,9 +57,8 @@ class Service:
     volumes: list[dict[str, Any]]
     health: dict[str, Any] | None
     depends_on: dict[str, Wait]
-    node: str
+    place: Place
     replicas: int
-    spread: bool
     updates: dict[str, dict[str, str]]
     # Further names by which others find it.
     aliases: list[str] = field(default_factory=list)
@@ -93,7 +91,6 @@ def read_service(
     execution = _execution(name, service, sources.project, carried, contents, environ)
     restarts = read_restarts(service, deploy)
     execution |= read_hooks(service, environ, copies=replicas, restarts=restarts.policy != "no")
-    node, spread = _place(service)
     found = Service(
         name=name,
         path=service.path,
@@ -105,9 +102,8 @@ def read_service(
         volumes=with_api_socket(service, volumes),
         health=read_health(service),
         depends_on=read_depends_on(service),
-        node=node,
+        place=read_place(service),
         replicas=replicas,
-        spread=spread,
         updates=read_updates(deploy),
         aliases=_aliases(service),
         links=_links(service),
@@ -189,26 +185,6 @@ def _image(name: str, service: Part, project: str) -> str:
 def _links(service: Part) -> list[tuple[str, str]]:
     pairs = (text.partition(":") for text in service.texts("links"))
     return [(other, name or other) for other, _, name in pairs]
-
-
-def machine_of(service: Part) -> str:
-    """Return a text that is the same for services that are certain to run on one machine."""
-    node, spread = _place(service)
-    return service.path if spread else node
-
-
-def _place(service: Part) -> tuple[str, bool]:
-    """Return the name of the service's ensemble node, and whether its copies are spread over machines."""
-    own = service.part(OWN)
-    if own is None:
-        return NODE, False
-    name = own.text("node") or NODE
-    if not NODE_NAME.fullmatch(name):
-        hint = "1 to 63 letters, digits, and inner - and _"
-        own.notes.refuse(own.at("node"), own.mark("node"), f"{name[:60]!r} is no name of a node", hint)
-    spread = own.true("spread")
-    own.rest(known=frozenset({"node", "spread"}))
-    return name, spread
 
 
 def _note_sharing(service: Part) -> None:

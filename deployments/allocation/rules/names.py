@@ -59,6 +59,7 @@ class Member:
     current: bool = True
     leaving: bool = False
     running: bool = True
+    in_group: bool = False  # the other copies need its name to get ready
     ready: bool = True  # it is up, and not unhealthy
 
 
@@ -113,7 +114,7 @@ def layout_of(members: Sequence[Member]) -> Layout:
         for kin in services.values()
         for one in kin
         if one.running and not one.leaving
-        if one.ready or all(other.leaving for other in kin if other is not one)
+        if one.ready or one.in_group or all(other.leaving for other in kin if other is not one)
     }
     fronts = (front for service, kin in services.items() for front in _fronts(service, kin))
     networks = (place.network.key for one in members for place in one.naming.places)

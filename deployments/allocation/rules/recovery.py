@@ -94,8 +94,10 @@ def decide(
     now: datetime,
 ) -> Decision:
     """Return the decision after the failure of `name`. `order` lists all allocations in starting order."""
-    if cause in HOPELESS:
+    # The orchestrator restarts a group, because its copies may be on several sites.
+    if cause in HOPELESS or ensemble.allocations[name].group:
         return Decision()
+    order = [other for other in order if not ensemble.allocations[other].group]
     if cause in OF_THE_MACHINE:
         # Such an allocation always restarts, whatever the ensemble says, and the restart is not counted.
         return Decision(_with_shared(ensemble, (name,), order), scope=None)
@@ -109,6 +111,22 @@ def decide(
         if counted < _limit(spec):
             return Decision(_with_shared(ensemble, scope.chosen(), order), pause_s(spec, counted), depth)
     return Decision(spent=bool(levels) or (spec.type == AllocationType.TASK and spec.retry > 0))
+
+
+def group_may_restart(spec: AllocationSpec, cause: str, failures: Sequence[datetime], now: datetime) -> bool:
+    """Say whether a group runs again. `failures` has the time at which each run has failed, with this one last."""
+    if cause in HOPELESS or cause in OF_THE_MACHINE:
+        return cause in OF_THE_MACHINE
+    earlier = [Restart(at, 0) for at in failures[:-1]]
+    if spec.type == AllocationType.TASK and len(earlier) < spec.retry:
+        return True
+    return spec.failure_recovery in _REACH and _counted(spec, earlier, 0, now) < _limit(spec)
+
+
+def group_pauses(spec: AllocationSpec, failures: Sequence[datetime], now: datetime) -> bool:
+    """Say whether a group has yet to wait after the last of its failures."""
+    earlier = _counted(spec, [Restart(at, 0) for at in failures[:-1]], 0, now)
+    return bool(failures) and now < failures[-1] + timedelta(seconds=pause_s(spec, earlier))
 
 
 def sharers(ensemble: Ensemble, names: Iterable[str]) -> set[str]:

@@ -40,6 +40,7 @@ def layout_on(node_id: UUID, deployment_id: str, ready: Collection[str] = ()) ->
                     naming=naming,
                     ports=row.bindings,
                     current=row.current,
+                    in_group=spec.group,
                     leaving=row.stopping,
                     running=row.status == Status.RUNNING,
                     ready=up and row.health not in UNREADY,

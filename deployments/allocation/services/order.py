@@ -8,15 +8,16 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from django.db.models import Q, QuerySet
+from django.db.models import F, Q, QuerySet
 
 from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED, Ensemble
 from deployments.models import RESTARTING, Allocation
+from deployments.rules.states import ALLOCATION_TERMINAL, Desired, HealthState
 from deployments.rules.states import AllocationStatus as Status
-from deployments.rules.states import Desired, HealthState
 from deployments.version.selectors import ensemble_in, readable
 
 _ENDING: Final = Q(desired=Desired.STOP, status=Status.RUNNING)
+_RESUMING: Final = Q(status__in=ALLOCATION_TERMINAL, desired_attempt__gt=F("attempt")) & ~Q(node__site="")
 
 
 def unmet(condition: str, now: datetime) -> Q:
@@ -29,7 +30,7 @@ def unmet(condition: str, now: datetime) -> Q:
         unready |= Q(health=HealthState.STARTING)
     if condition not in (STARTED, HEALTHY):
         unready |= Q(awaited_to_end=True)
-    return (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
+    return (RESTARTING & (Q(status=Status.PENDING) | _RESUMING)) | (Q(status=Status.RUNNING) & unready)
 
 
 def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]:
@@ -51,14 +52,18 @@ def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]
 
 
 def stops_later(allocation_id: str) -> bool:
-    """Say whether an allocation has to run on, because one that waits for it is still stopping.
+    """Say whether an allocation has to run on, because one on its node that waits for it is still stopping.
 
     One with a lease waits for nothing: it has to be gone before its orchestrator starts it elsewhere.
     """
     row = Allocation.objects.filter(_ENDING, pk=allocation_id, leased=False).order_by()
-    for name, deployment, version in row.values_list("name", "deployment_id", "deployment__version_id"):
+    for name, node, deployment, version in row.values_list(
+        "name", "node", "deployment_id", "deployment__version_id"
+    ):
         if (ensemble := readable(version)) and (above := _waiting_for(ensemble, name)):
-            return Allocation.objects.filter(_ENDING, deployment=deployment, name__in=above).exists()
+            return Allocation.objects.filter(
+                _ENDING, deployment=deployment, node=node, name__in=above
+            ).exists()
     return False
 
 

@@ -11,7 +11,7 @@ from uuid import UUID
 from capabilities.rules.refusal import Reason, Refusal
 from deployments.ensemble.document import allocation_document, node_document, resources_document
 from deployments.ensemble.effects import UNMOUNTED, unmounted
-from deployments.ensemble.graph import starts_sooner
+from deployments.ensemble.graph import far_dependencies, starts_sooner
 from deployments.ensemble.members.build import secrets_in
 from deployments.ensemble.members.container import BUILD, KEEPING, bundles_of, downloads_of
 from deployments.ensemble.members.container import MEMBERS as OPTIONS
@@ -62,6 +62,9 @@ RESULTS = "results"
 DOWNLOADS = "downloads"
 STANDBY = "standby"
 WAIT_FOR = "wait_for"
+# The allocations expect to find each other by name on several machines.
+PRIVATE_NETWORK = "private_network"
+GROUP = "group"
 # `subpath` and `nocopy`, owners of files, and a read-only volume that begins with a bundle.
 MOUNT_OPTIONS = "mount_options"
 # Features that an earlier release would ignore, with the first release that has them. The request names them as
@@ -91,7 +94,7 @@ LATER_FEATURES: Final = MappingProxyType(
     | {DEPLOYMENT_NETWORK: "0.3.0", UEFI: "0.3.0", STANDBY: "0.3.0"}
     | dict.fromkeys((WAIT_FOR, *STARTING), "0.3.0")
     | {MOUNT_OPTIONS: "0.3.0"}
-    | {EGRESS: "0.3.0"}
+    | {EGRESS: "0.3.0", PRIVATE_NETWORK: "0.3.0", GROUP: "0.3.0"}
 )
 
 
@@ -222,8 +225,10 @@ class Requested:
     def of(cls, ensemble: Ensemble, names: Sequence[str] | None = None) -> Requested:
         """Return the request for all nodes of an ensemble, or only for the nodes with these names."""
         nodes = ensemble.nodes if names is None else {name: ensemble.nodes[name] for name in names}
+        across = len(ensemble.nodes) > 1 and (ensemble.spread_evenly or far_dependencies(ensemble))
+        common = frozenset({PRIVATE_NETWORK} if across else ()) | ({EGRESS} if ensemble.sealed else set())
         return cls(
-            tuple(_requested(name, spec, ensemble) for name, spec in nodes.items()),
+            tuple(_requested(name, spec, ensemble, common) for name, spec in nodes.items()),
             frozenset(ensemble.exclude_peers),
             price_of(ensemble.metadata),
             lasts_s(ensemble),
@@ -353,6 +358,8 @@ def _later_features(spec: NodeSpec, allocations: Iterable[AllocationSpec]) -> It
             yield BUILD_SECRETS
         if secrets_of(item):
             yield SECRETS
+        if item.group:
+            yield GROUP
         if item.keys:
             yield KEYS
         if item.results:
@@ -387,7 +394,7 @@ def price_of(metadata: Mapping[str, str]) -> Money | None:
         return None
 
 
-def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
+def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[str]) -> RequestedNode:
     allocations = {item: ensemble.allocations[item] for item in spec.allocations}
     return RequestedNode(
         name=name,
@@ -415,6 +422,5 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble) -> RequestedNode:
             if item.executor == "vm" and item.execution.params.get(need)
         ),
         abilities=tuple(ability for item in allocations.values() for ability in _abilities(item)),
-        later_features=frozenset(_later_features(spec, allocations.values()))
-        | ({EGRESS} if ensemble.sealed else set()),
+        later_features=common.union(_later_features(spec, allocations.values())),
     )

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from capabilities.rules.numbers import NUMBERS
 from deployments.engine.facts import Facts, Open, Uncommitted, Unplaced, Won
 from deployments.engine.plan import Action, AskForBids, Commit, Enqueue, Explain, StopPredecessors
+from deployments.engine.rules import together
 from deployments.engine.rules.parts import awaited
 from deployments.engine.subjects import Machine
 from deployments.rules.reasons import queued_for, sentence
@@ -53,7 +54,10 @@ def _placeable(facts: Facts, now: datetime) -> tuple[str, ...]:
     leaving = {one.node for one in facts.live if one.retired and one.current}
     if leaving and facts.launching:
         return ()
-    return tuple(name for name in facts.missing if facts.version[name].node not in leaving)
+    waiting = together.unplaceable(facts, leaving, now)
+    return tuple(
+        name for name in facts.missing if facts.version[name].node not in leaving and name not in waiting
+    )
 
 
 def homes_of(facts: Facts, nodes: tuple[str, ...]) -> dict[str, Machine]:

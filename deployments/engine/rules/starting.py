@@ -18,7 +18,7 @@ from deployments.engine.plan import (
     SwitchOver,
     WriteOff,
 )
-from deployments.engine.rules import turns
+from deployments.engine.rules import together, turns
 from deployments.engine.rules.groups import grouped
 from deployments.engine.subjects import Instance
 from deployments.rules.failures import Cause
@@ -26,8 +26,18 @@ from deployments.rules.states import AllocationStatus, Desired, TransferState
 
 
 def resume(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Start ended instances again where they were."""
-    if resuming := tuple(one for one in facts.active if one.resuming):
+    """Start ended instances again where they were.
+
+    One of this site takes its room at once, and its node waits for its conditions. Another site does not know those
+    on other ensemble nodes, so it hears of the wish only when they hold.
+    """
+    waiting: set[str] = set()
+    ended = [one for one in facts.active if one.resuming]
+    for one in ended:
+        coming = (name for name in awaited_afar(facts, one) if facts.serving(name))
+        if one.site and (any(coming) or not waiting.isdisjoint(_dependencies(facts, one))):
+            waiting.add(one.name)
+    if resuming := tuple(one for one in ended if one.name not in waiting):
         yield Resume("somebody has asked for it", resuming)
 
 
@@ -46,7 +56,8 @@ def promote(facts: Facts, now: datetime) -> Iterator[Action]:
             yield SwitchOver("their room is committed, and nothing is in their way", instances)
     keys = {one.key for one in free}
     if held := tuple(one for one in new if one.key not in keys and one.desired is Desired.HOLD):
-        yield Prepare("what they replace still runs", held)
+        replacing = facts.predecessors or not all(one.current for one in held)
+        yield Prepare("what they replace still runs" if replacing else "they wait for others", held)
     if not facts.unprepared and any(not one.stopping for one in facts.predecessors):
         whole = ", ".join(sorted({facts.parts[one.site].name for one in facts.active if facts.whole(one)}))
         first = f"the replacement is stop-first: {whole} runs an earlier release, which prepares nothing"
@@ -61,12 +72,37 @@ def _free(facts: Facts, new: list[Instance], now: datetime) -> list[Instance]:
     for one in new:
         # A worker is at one that is being prepared, so it starts only afterwards, even if its way is free by now.
         preparing = one.desired is Desired.STANDBY and not facts.prepared(one)
-        absent = (name for name in facts.version[one.name].spec.depends_on if name in waiting)
-        needs = any(not facts.serving(name) for name in absent)
         preparing |= bool(move and one.node in move.origins and move.copying is not TransferState.DONE)
-        if one.key not in due or preparing or needs or turns.in_way(facts, one):
+        if one.key not in due or preparing or awaited_afar(facts, one) or turns.in_way(facts, one):
             waiting.add(one.name)
-    return [one for one in new if one.name not in waiting]
+    while True:
+        free = {one.name: one for one in new if one.name not in waiting}
+        absent = {name for name in waiting if not facts.serving(name)}
+        more = {name for name, one in free.items() if not absent.isdisjoint(_dependencies(facts, one))}
+        if not (more := more | (together.incomplete(facts, free) & free.keys())):
+            return list(free.values())
+        waiting |= more
+
+
+def awaited_afar(facts: Facts, instance: Instance) -> list[str]:
+    """Return the dependencies on other ensemble nodes whose conditions do not hold yet.
+
+    A provider does not know them, so the orchestrator waits for them before it tells the instance to run.
+    """
+
+    def holds(name: str) -> bool:
+        one = facts.current.get(name)
+        if one is None or one.retired or one.new or one.resuming:
+            return False
+        if one.status is AllocationStatus.FAILED:
+            return one.round != instance.round
+        return one.meets(_conditions(facts, instance).get(name)) or not (
+            one.live or one.round == instance.round
+        )
+
+    wanted = facts.version.get(instance.name)
+    far = wanted.far if wanted and facts.job is None else ()
+    return [name for name in far if name not in facts.held_back and not holds(name)]
 
 
 def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
@@ -80,7 +116,7 @@ def take_over(facts: Facts, now: datetime) -> Iterator[Action]:
 
 
 def start(facts: Facts, now: datetime) -> Iterator[Action]:
-    """Start the instances of this site level by level. Dependencies are on one node, so each site orders its own.
+    """Start the instances of this site level by level. Each site orders its own.
 
     An instance with `wait_for` waits only for its own dependencies.
     """

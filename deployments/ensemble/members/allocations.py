@@ -69,7 +69,7 @@ MEMBERS: fragments.Schema = {
     "depends_on": fragments.items(fragments.TEXT, "allocations on the same node that start before"),
     "wait_for": fragments.named(
         fragments.one_of(CONDITIONS, "what it waits for in that allocation"),
-        "allocations on the same node that start before and stop after it, each with a condition",
+        "allocations on any node that start before it, each with a condition",
     ),
     "ready_when": fragments.one_of(
         READY_WHEN, "task: what depends on it waits for its start or its end", STARTED
@@ -83,6 +83,11 @@ MEMBERS: fragments.Schema = {
     "replicas": fragments.COUNT
     | {"maximum": limits.SERVICE_COPIES.most, "default": 1, "description": "how many copies run"},
     "spread": {"type": "boolean", "default": False, "description": "its copies go to different machines"},
+    "group": {
+        "type": "boolean",
+        "default": False,
+        "description": "its copies learn their ranks, and start together or not at all",
+    },
     "copy_of": fragments.text("the service of which it is one copy; replicas sets it", LABEL.pattern),
     "update": UPDATE,
     "rollback": ROLLBACK,
@@ -155,6 +160,7 @@ def read_allocation(
         results=_results(top, executor),
         replicas=top.integer("replicas", 0, limits.SERVICE_COPIES.most, default=1),
         spread=bool(top.boolean("spread")),
+        group=bool(top.boolean("group")),
         copy_of=_copy_of(top),
         update=read_update(top, "update"),
         rollback=read_update(top, "rollback"),

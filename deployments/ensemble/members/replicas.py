@@ -1,18 +1,13 @@
-"""Check the members `replicas` and `spread` of all allocations, before they become copies."""
+"""Check the members `replicas`, `spread` and `group` of all allocations, before they become copies."""
 
 from __future__ import annotations
-
-from typing import Final
 
 from deployments.ensemble import limits
 from deployments.ensemble.consistency import Places
 from deployments.ensemble.members.fields import Fields
-from deployments.ensemble.model import AllocationSpec, Ensemble, NodeSpec
+from deployments.ensemble.model import HOST_NETWORK, START_FIRST, AllocationSpec, Ensemble, NodeSpec
 from deployments.ensemble.problems import join
 from deployments.ensemble.text.tree import Mapping, values_in
-
-APART: Final = "names do not reach other machines"
-_SHOWN: Final = 5
 
 
 def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
@@ -27,6 +22,8 @@ def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
         path = join("allocations", name)
         waits = sum(specs[other].replicas for other in spec.depends_on if other in specs)
         top.context.spend(spec.replicas * waits - len(spec.depends_on), path, mark)
+        if spec.group:
+            _check_group(spec, top, places)
         if spec.replicas == 1:
             continue
         top.context.spend(spec.replicas * values_in(tree), path, mark)
@@ -48,7 +45,7 @@ def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
                 return
         if spec.spread and spec.replicas:
             top.context.spend(spec.replicas * len(ensemble.edges), path, mark)
-            _check_spread(spec, node, top, places)
+            _check_spread(spec, top, places)
     total = sum(spec.replicas for spec in specs.values())
     if total > most:
         top.error(
@@ -58,18 +55,30 @@ def check_replicas(ensemble: Ensemble, top: Fields, most: int) -> None:
         top.error("allocations", "no allocation has a copy", "keep one, or stop the deployment")
 
 
-def _check_spread(spec: AllocationSpec, node: NodeSpec, top: Fields, places: Places) -> None:
-    """Say what the copies on other machines do not reach. What they have to wait for is an error."""
+def _check_group(spec: AllocationSpec, top: Fields, places: Places) -> None:
+    """Report what keeps the copies of a group from finding each other, or from starting together."""
+    own_address = spec.in_ensemble_network and spec.execution.params.get("network_mode") != HOST_NETWORK
+    rolling = [one for one in (spec.update, spec.rollback) if one is not None and one.order == START_FIRST]
+    faults = {
+        ("only containers form a group", "use the executor docker"): spec.executor != "docker",
+        ("each copy of a group needs an address of its own", "leave `network_mode` out"): not own_address,
+        ("a group is replaced as a whole, after its end", "leave `order: start-first` out"): bool(rolling),
+    }
+    path, mark = join(join("allocations", spec.name), "group"), places.mark("allocations", spec.name, "group")
+    for text, hint in (fault for fault, holds in faults.items() if holds):
+        top.report.error(path, mark, text, hint)
+
+
+def _check_spread(spec: AllocationSpec, top: Fields, places: Places) -> None:
+    """Say what the copies on other machines do not have."""
     path = join(join("allocations", spec.name), "spread")
     mark = places.mark("allocations", spec.name, "spread")
     hint = "leave `spread` out"
-    if spec.depends_on:
-        said = f"{spec.name} depends on {spec.depends_on[0][:63]}, and {APART}"
-        top.report.error(path, mark, said, f"{hint}, or reach it by a public port and without `depends_on`")
-    elif others := [name for name in node.allocations if name != spec.name]:
-        shown = ", ".join(others[:_SHOWN]) + (", ..." if len(others) > _SHOWN else "")
-        said = f"only the first copy of {spec.name} stays with {shown}, and {APART}"
-        top.report.warn(path, mark, said, f"{hint} if they call each other by name")
+    if spec.network_of:
+        top.report.error(path, mark, f"{spec.name} needs the machine of {spec.network_of[:63]}", hint)
+    elif plain := [other[:63] for other in spec.depends_on if other not in spec.wait_for]:
+        said = f"{spec.name} depends on {plain[0]}, and `depends_on` does not reach other machines"
+        top.report.error(path, mark, said, f"write `wait_for: {{{plain[0]}: healthy}}`, or {hint}")
     if spec.volumes:
         said = f"a volume stays on its machine: copies of {spec.name} on other machines have their own"
         top.report.warn(path, mark, said, f"{hint} if they need the same files")

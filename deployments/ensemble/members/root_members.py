@@ -87,6 +87,11 @@ MEMBERS: fragments.Schema = {
     "max_runtime": fragments.duration("the longest time from Running to its end"),
     "spread": {"type": "boolean", "default": False, "description": "no two nodes on the same machine"},
     EGRESS: fragments.one_of((NO_EGRESS,), "none: the workloads reach nothing outside their deployment"),
+    "spread_evenly": {
+        "type": "boolean",
+        "default": False,
+        "description": "the nodes go to different machines as far as those bid, and share them evenly otherwise",
+    },
     "weights": fragments.members(WEIGHT, "how much each part of a bid's cost counts"),
 }
 SCHEMA = fragments.members(

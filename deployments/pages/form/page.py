@@ -37,6 +37,7 @@ ICONS: Final = {
     "jupyterlab": "notebook",
     "vs-code": "code",
     "pytorch": "flame",
+    "torchrun": "flame",
     "ollama": "message",
     "vllm": "cpu",
     "postgresql": "database",

@@ -13,6 +13,8 @@ from typing import Any
 from django.db.models import Q, QuerySet
 
 from deployments.allocation.services.lifecycle import allocations_write_off
+from deployments.allocation.services.recovery import group_goes_on
+from deployments.ensemble.graph import far_dependencies
 from deployments.models import Allocation, Deployment, Part
 from deployments.nodes.services.loss import note_node_back, note_node_lost
 from deployments.placement.services.commit import ports_given
@@ -124,6 +126,8 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
     if changed:
         unreconciled(part.deployment)
         announce(part.deployment)
+        if far_dependencies(ensemble_in(part.deployment.version_id)):
+            group_goes_on(part.deployment_id)
 
 
 def _open_to(part: Part, row: Allocation, one: InstanceReport) -> bool:

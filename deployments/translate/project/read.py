@@ -13,7 +13,7 @@ from deployments.ensemble.problems import Mark, Problem, Report, join
 from deployments.ensemble.text.load import load_all
 from deployments.ensemble.text.tree import CHARACTERS_PER_UNIT, Mapping, Scalar, Tree, kind
 from deployments.ensemble.text.tree import Sequence as Rows
-from deployments.translate.notes import Notes, Part
+from deployments.translate.notes import OWN, Notes, Part
 from deployments.translate.project.forms import as_written, in_one_form
 from deployments.translate.project.interpolation import interpolated
 from deployments.translate.project.merge import cleared, merged, settled
@@ -111,7 +111,7 @@ class Project:
     def _filled(self, root: Mapping, variables: Variables[str, str]) -> Mapping:
         """Return a document with its variables replaced."""
         # Fragments under x-.. count only where an alias inserts them.
-        plain = {key: item for key, item in root.items.items() if not key.startswith("x-")}
+        plain = {key: item for key, item in root.items.items() if key == OWN or not key.startswith("x-")}
         written = as_written(Mapping(plain, root.mark, root.marks), self.notes)
         tree = interpolated(written, "", variables, self.notes)
         assert isinstance(tree, Mapping)

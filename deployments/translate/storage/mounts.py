@@ -5,7 +5,8 @@ from __future__ import annotations
 import hashlib
 import posixpath
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Collection
+from collections.abc import Mapping as MapOf
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -196,16 +197,19 @@ def _is_unnamed(item: Tree) -> bool:
 def survey(
     services: dict[str, Mapping],
     wanted: Collection[str],
-    machine_of: Callable[[Part], str],
+    machines: MapOf[str, str],
     sources: Sources,
     carried: Carried,
 ) -> None:
-    """Find the folders that are written, also by services of other profiles, and name volumes in the file's order."""
+    """Find the folders that are written, also by services of other profiles, and name volumes in the file's order.
+
+    `machines` has the same text for services that are certain to run on one machine.
+    """
     written = []
     for name, node in services.items():
         # The faults are noted when the service is read.
         service = Part(Notes(), join("services", name), node)
-        sources.machines[service.path] = machine = machine_of(service)
+        sources.machines[service.path] = machine = machines[name]
         for path, item in service.rows("volumes"):
             row = read_row(Notes(), path, item)
             if row is not None and row.kind == "volume" and row.source and name in wanted:

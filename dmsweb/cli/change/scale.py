@@ -27,7 +27,7 @@ _COUNT = re.compile(r"([^=]+)=([0-9]{1,9})")
 @click.option(
     "--spread/--no-spread",
     default=None,
-    help="Whether their copies go to different machines, where names do not reach. Default: as it is.",
+    help="Whether their copies go to different machines. Default: as it is.",
 )
 @change_options
 def scale(session: Session, words: tuple[str, ...], spread: bool | None, how: How) -> None:

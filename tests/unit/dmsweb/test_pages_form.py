@@ -119,7 +119,9 @@ def test_fields_of_a_template_that_is_gone_deploy_nothing(people):
     assert b"no longer has the template" in answer.content and not Deployment.objects.exists()
 
 
-@pytest.mark.parametrize("template", ["jupyterlab", "minio", "ollama", "pytorch", "static-site", "vllm"])
+@pytest.mark.parametrize(
+    "template", ["jupyterlab", "minio", "ollama", "pytorch", "static-site", "torchrun", "vllm"]
+)
 def test_a_template_shows_each_of_its_fields(people, template):
     page = people.client("bob").get(f"{NEW}?template={template}").content.decode()
     assert [name for name in begun(template).values if f'name="field-{name}"' not in page] == []

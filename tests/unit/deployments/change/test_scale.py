@@ -95,10 +95,10 @@ def test_what_the_site_has_added_stays(scene: Scene) -> None:
     assert ensemble_in(scene.row.version_id).max_runtime_s == 3600
 
 
-def test_the_plan_says_what_spread_copies_do_not_reach(scene: Scene) -> None:
+def test_a_spread_copy_gets_a_node_of_its_own_and_the_first_stays(scene: Scene) -> None:
     scene.run(shop())
     plan = scene.ask("update/plan", ID=scene.key, Replicas={"web": 2}, Spread=True)
-    assert "only the first copy of web stays with db, and names do not reach other machines" in plan["Notes"]
+    assert plan["Notes"] == []
     first = running(scene)
     scale(scene, spread=True, web=2)
     assert first.items() < running(scene).items()

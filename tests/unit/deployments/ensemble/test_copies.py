@@ -106,8 +106,7 @@ def test_spread_copies_get_nodes_with_the_constraints_of_the_first() -> None:
     assert [port.public for port in own.ports] == [20001]
     assert EdgeSpec("web-2", "there", 5) in ensemble.edges
     assert nodes_apart(ensemble) == [["here", "web-2"]]
-    (warning,) = parse(json.dumps(tree)).warnings
-    assert warning.message.startswith("only the first copy of web stays with proxy")
+    assert ensemble.allocations["proxy"].depends_on == ("web-1",)
 
 
 def test_a_compose_file_has_the_same_members() -> None:

@@ -90,18 +90,20 @@ services:
     assert nodes(done) == {"node1": ("web", "db"), "far": ("talker", "cache")}
     assert spec(done).depends_on == ("db",)
     assert (spec(done, "db").volumes[0].src, spec(done, "db").volumes[0].read_only) == ("shop_data", True)
-    (note,) = done.not_carried
-    assert (note.line, note.message.partition(",")[0]) == (5, "it names db")
+    assert not done.not_carried
 
 
 @pytest.mark.parametrize(
     ("members", "said"),
     [
-        ("x-dms: {node: far}, depends_on: [a]", "which it depends on"),
-        ("x-dms: {node: far}, network_mode: 'service:a'", "which it depends on"),
+        ("x-dms: {node: far}, network_mode: 'service:a'", "which is on another node"),
         ("x-dms: {node: far}, volumes: ['data:/b']", "shares the volume data"),
         ("x-dms: {node: far away}", "no name of a node"),
         ("x-dms: {nodes: far}", "no member"),
+        ("x-dms: {spread: maybe}", "no switch"),
+        ("x-dms: {location: {accept: [EU]}}", "a location is a map"),
+        ("x-dms: {location: {accept: [{continent: Mu}]}}", "continent"),
+        ("x-dms: {group: true}, network_mode: host", "an address of its own"),
     ],
 )
 def test_nodes_that_cannot_work_are_refused(members: str, said: str) -> None:
