@@ -196,6 +196,8 @@ class Numbers(BidNumbers):
     subnet_wait_s: float = 30.0  # new instances wait so long for its links
     subnet_direct_s: float = 6.0  # two machines try so long by themselves, before a third one relays
     subnet_down_s: float = 15.0  # a link that is down for so long gets a line on the timeline
+    subnet_eager_s: float = 20.0  # for so long after a new plan, a node that lacks a link looks for it often
+    subnet_eager_look_s: float = 0.25
 
     # Logs, usage and terminals of jobs on other sites.
     stream_part_bytes: int = 524_288  # size of a compressed part of a log; a message may have 1 MiB

@@ -21,6 +21,7 @@ from workers.allocation.request import executor_of
 from workers.executors.base import ExecutorError
 from workers.executors.docker.network import locked
 from workers.executors.registry import executors
+from workers.subnet import joining
 
 logger = logging.getLogger(__name__)
 
@@ -32,6 +33,7 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
         with locked(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
             executor.arrange(deployment_id, layout_on(node_id, deployment_id, ready))
+    joining.follow(deployment_id)
 
 
 def arranged(deployment_id: str) -> None:
@@ -47,6 +49,8 @@ def follow(allocation: Allocation) -> None:
     launched = allocation.deployment.running_at is not None
     if allocation.executor in WITH_NAMES and (launched or allocation.workload.fronted):
         arranged(allocation.deployment_id)
+    elif allocation.executor in WITH_NAMES:
+        joining.follow(allocation.deployment_id)
 
 
 def hand_over(allocation: Allocation) -> bool:

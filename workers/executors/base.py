@@ -13,11 +13,12 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any, Protocol
 
 from deployments.allocation.rules.names import Layout, Naming
-from deployments.ensemble.members.networks import Attachment
+from deployments.ensemble.members.networks import Attachment, Network
 from deployments.ensemble.members.starting import Hook
 from deployments.formats.entries import Entry
 from deployments.image.rules import Ran
@@ -27,6 +28,7 @@ from deployments.outside import Command, Terminal
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
+from deployments.subnet.rules.wire import Plan, Report
 from node.firewall.rules.egress import Egress
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
@@ -200,6 +202,22 @@ class ExecutionRequest:
     cancelled: Callable[[], bool] = lambda: False
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Membership:
+    """Everything that an executor needs to join the network of a deployment over several machines."""
+
+    deployment_id: str
+    member_id: str
+    plan: Plan
+    # The networks of the deployment's ensemble. A plan has only their keys.
+    networks: tuple[Network, ...] = ()
+    # The addresses at which other machines may reach this one.
+    hosts: tuple[IPv4Address, ...] = ()
+    # Another site has made the plan.
+    guest: bool = False
+    egress: Egress = Egress()
+
+
 @dataclass(frozen=True, slots=True)
 class Execution:
     """The state of one execution, as far as its executor knows it."""
@@ -310,6 +328,15 @@ class Executor(Protocol):
 
     def arrange(self, deployment_id: str, layout: Layout) -> None:
         """Make the deployment's names and fronts what the layout says. Harmless when they are."""
+
+    def join(self, wish: Membership) -> Report:
+        """Carry out this machine's part of a plan, and return its report. Cheap when nothing has changed."""
+
+    def leave(self, deployment_id: str) -> None:
+        """Undo `join`. The deployment's executions go on, with the names of this machine."""
+
+    def joined(self) -> list[str]:
+        """Return the deployments for which `leave` has something to do. It asks no engine."""
 
     def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
         """Pass new connections on to the heir of its names, and wait for the open ones. It calls `alive` meanwhile."""

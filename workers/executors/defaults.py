@@ -11,6 +11,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
 from deployments.secret.rules.masking import Covers
+from deployments.subnet.rules.wire import Report
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import (
@@ -19,6 +20,7 @@ from workers.executors.base import (
     Executor,
     ExecutorError,
     ExternalContainer,
+    Membership,
     Unnamed,
 )
 
@@ -47,6 +49,17 @@ class Defaults(Executor):
 
     def arrange(self, deployment_id: str, layout: Layout) -> None:
         """Do nothing, because the executions have no network."""
+
+    def join(self, wish: Membership) -> Report:
+        """Report that the executions have no network."""
+        return Report(member=wish.member_id, problem=f"the executor {self.name} has no network")
+
+    def leave(self, deployment_id: str) -> None:
+        """Do nothing, because the executions have no network."""
+
+    def joined(self) -> list[str]:
+        """Return nothing, because the executions have no network."""
+        return []
 
     def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
         """Do nothing, because the executions have no connections."""

@@ -29,6 +29,11 @@ def own_address() -> str:
     return ""
 
 
+def routed_address() -> str:
+    """Return this machine's address on the route to the Internet; empty without such a route."""
+    return _towards(OUTSIDE)
+
+
 def _towards(place: str) -> str:
     """Return this machine's address on the route to a host. Empty without a route, or when the host is this machine."""
     if not place or place.startswith("/"):

@@ -15,6 +15,7 @@ from workers.tasks import (
     sites,
     stats,
     streams,
+    subnet,
     transfers,
     volumes,
 )
@@ -34,6 +35,7 @@ __all__ = [
     "sites",
     "stats",
     "streams",
+    "subnet",
     "transfers",
     "volumes",
 ]

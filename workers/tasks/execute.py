@@ -30,6 +30,7 @@ from workers.executors.services import record_executors
 from workers.files.cleaning import clean_if_due
 from workers.runtime.alone import alone
 from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Lane, holder_in, send_once
+from workers.tasks import subnet
 from workers.volume.services import SIZES
 
 NETWORKS = Lane("networks", 8)
@@ -135,6 +136,8 @@ def sweep() -> None:
     if any(state.get("lost_at") for state in (node.executors or {}).values()):
         # Look for a lost executor more often than for the others, because work waits for it.
         record_executors(node)
+    with reconciliation.guarded("looking at the private networks of", node.name):
+        subnet.look()
     take_up(node)
     if not POOL.used(STARTS):
         reconciliation.stand_by(node, wanted=True)

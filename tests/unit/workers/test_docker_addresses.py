@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
+from deployments.subnet.rules.wire import Share
 from workers.executors.docker.names.book import LATEST, Book, Entry, Page
+from workers.executors.docker.names.parts import Place
 from workers.executors.docker.names.routes import TABLES, captured, routes_in
 
 LATER = 1e6
@@ -33,6 +35,26 @@ def test_an_instance_beside_another_gets_a_new_address_without_the_names():
     second = taken(found, "two", first)
     assert (second.address != first.address, second.named_at) == (True, None)
     assert taken(found, "three").address == first.address  # the second never served
+
+
+def share(*ranges: str) -> Place:
+    return Place(subnet="10.0.0.0/24", share=Share(ranges=ranges, router="10.0.0.254"))
+
+
+def test_a_member_of_a_network_over_several_machines_gives_out_only_its_share():
+    found, place = page(), share("10.0.0.252/30")
+    given = [found.take(name, name, (), 0, place).address for name in ("one", "two")]
+    assert given == ["10.0.0.252", "10.0.0.253"]  # the others are those of the router and of broadcasts
+    assert found.take("three", "three", given, 1, place) is None
+    assert found.take("three", "three", given[1:], 1, place).address == given[0]
+
+
+def test_an_address_that_has_left_the_share_is_not_given_out_again():
+    found = page()
+    kept, lost = taken(found, "one").address, taken(found, "db", key="db").address
+    place = share(f"{kept}/32", "10.0.0.252/30")
+    assert found.take("one", "web", (), 1, place).address == kept
+    assert found.take("db", "db", (), 1, place).address == "10.0.0.252" != lost
 
 
 def test_an_attempt_does_not_get_the_address_of_one_that_still_runs():

@@ -24,6 +24,7 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
 from deployments.secret.rules.masking import Covers
+from deployments.subnet.rules.wire import Report
 from node.firewall.rules.egress import Egress
 from node.machine.rules.engines import LINKS, SUBPATHS
 from workers.executors.base import (
@@ -35,6 +36,7 @@ from workers.executors.base import (
     ExecutionRequest,
     ExecutorError,
     ExternalContainer,
+    Membership,
     State,
     Stats,
     Unnamed,
@@ -59,6 +61,7 @@ from workers.executors.docker.images.stock import Stock
 from workers.executors.docker.images.supply import Images
 from workers.executors.docker.launch import Launch
 from workers.executors.docker.names.keeper import Keeper
+from workers.executors.docker.names.memberships import Memberships
 from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.nvidia import Driver
 from workers.executors.docker.recording import Recording, attach
@@ -66,6 +69,7 @@ from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.healthcheck import image_check
 from workers.executors.docker.rules.limits import LIMITS
+from workers.executors.docker.rules.seat import Seat
 from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
@@ -105,6 +109,7 @@ class DockerExecutor(Defaults):
         self.firewall = Firewall(self._engine, node_did, home)
         self._networks = self.firewall.networks
         self._names = Keeper(self._engine, self._networks, node_did, home, bind_address=bind_address)
+        self._memberships = Memberships(self._engine, self.firewall, node_did, home)
         self._tunnels = Tunnels(self._engine, Tool(self._engine, node_did, self._image_lock))
         self._built = home / "work" / "built"
         self._images = Images(
@@ -134,6 +139,8 @@ class DockerExecutor(Defaults):
                 self._noted = found
         unlimited = [limit.what for name, limit in LIMITS.items() if name in self._engine.lacks]
         cannot = list(self._engine.traits.cannot)
+        with suppress(ExecutorError):
+            found = replace(found, router=self._memberships.engine_digest())
         return replace(found, platforms=platforms(self._engine), unlimited=unlimited, cannot=cannot)
 
     def prepare(self, request: ExecutionRequest) -> None:
@@ -204,9 +211,15 @@ class DockerExecutor(Defaults):
             record=before_start,
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
-            seat=partial(self.firewall.seat, request, self._names.seat),
+            seat=partial(self.firewall.seat, request, self._seat),
         )
         launch.run()
+
+    def _seat(self, request: ExecutionRequest) -> Seat:
+        seat = self._names.seat(request)
+        if seat.others and seat.servers:
+            self._memberships.expect(request.network_of or request.deployment_id)
+        return seat
 
     def inspect(self, execution_id: str) -> Execution:
         """Return what the engine knows; the state is GONE when this node has no such container."""
@@ -299,6 +312,18 @@ class DockerExecutor(Defaults):
         """Make the fronts and the names in the deployment's network what the layout says."""
         self._names.arrange(deployment_id, layout)
 
+    def join(self, wish: Membership) -> Report:
+        """Have the bridges and the router that a plan wants here, and return the machine's report."""
+        return self._memberships.join(wish)
+
+    def leave(self, deployment_id: str) -> None:
+        """Remove the deployment's router, and give its containers their lookups back."""
+        self._memberships.leave(deployment_id)
+
+    def joined(self) -> list[str]:
+        """Return the deployments that have or had a router here."""
+        return self._memberships.deployments()
+
     def drain(self, execution_id: str, within_s: float, alive: Callable[[], None]) -> None:
         """Pass new connections on to the container that has the same names, and wait for the open ones."""
         if (document := self._document(execution_id)) and document["State"].get("Running"):
@@ -383,13 +408,16 @@ class DockerExecutor(Defaults):
         """Remove the deployment's networks, and its containers but the `kept`. ExecutorError while some run."""
         self._preparations.clear(deployment_id)
         self._resumptions.clear(deployment_id, kept)
+        self._memberships.end(deployment_id)
         self._names.clear(deployment_id)
         self.firewall.forget(deployment_id)
 
     def deployments(self, node_did: str) -> list[str]:
-        """Return the ids of the deployments that still have a network, an egress or a preparation here."""
+        """Return the ids of the deployments that still have a network, a router, an egress or a preparation here."""
         stored = (*self._preparations.deployments(), *self.firewall.deployments())
-        return list(dict.fromkeys([*self._networks.deployments(node_did), *stored]))
+        return list(
+            dict.fromkeys([*self._networks.deployments(node_did), *stored, *self._memberships.strays()])
+        )
 
     def pieces(
         self, execution_id: str, query: LogQuery, stopped: Callable[[], bool] = lambda: False

@@ -14,6 +14,7 @@ from ipaddress import IPv4Network
 from itertools import chain
 from pathlib import Path
 
+from workers.executors.docker.names.parts import Place
 from workers.executors.docker.network import locked
 
 # A name keeps so many of its latest addresses, besides those that it had when a neighbour started.
@@ -52,22 +53,29 @@ class Page:
         found = (one for one in self.entries if key and one.key == key and one.named_at is not None)
         return sorted(found, key=lambda one: one.named_at or 0)
 
-    def take(self, holder: str, key: str, used: Collection[str], now: float) -> Entry | None:
+    def take(
+        self, holder: str, key: str, used: Collection[str], now: float, place: Place | None = None
+    ) -> Entry | None:
         """Return the address of a container that is about to start; None if the engine has to choose.
 
         `used` are the addresses of other running containers. While one of them has the names, the new one goes without.
-        Otherwise it gets the address to which the names have led last.
+        Otherwise it gets the address to which the names have led last. With a `place`, other machines have all
+        addresses that are not in it.
         """
-        if (own := self.of(holder)) and own.address not in used and own.address not in self.fixed:
+
+        def may_have(address: str) -> bool:
+            return address not in self.fixed and (place is None or place.has(address))
+
+        if (own := self.of(holder)) and own.address not in used and may_have(own.address):
             return own
         if own:
             own.holder = ""
         before = self.named(key)
         rival = any(one.address in used for one in before)
-        if before and not rival and before[-1].address not in self.fixed:
+        if before and not rival and may_have(before[-1].address):
             before[-1].holder = holder
             return before[-1]
-        if free := self._free({*used, *self.fixed}, now):
+        if free := self._free({*used, *self.fixed}, now, place):
             self._enter(Entry(holder, key, free, None if rival else now, now))
         return self.of(holder)
 
@@ -78,13 +86,16 @@ class Page:
             self._enter(own := Entry(holder, key, address, now, now))
         return own
 
-    def _free(self, barred: Collection[str], now: float) -> str:
+    def _free(self, barred: Collection[str], now: float, place: Place | None) -> str:
         """Return an address that has led nowhere. In a full range, return the one that was given out first."""
         known = {one.address for one in self.entries}
-        addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
-        former = sorted(
-            (one for one in self.entries if now - one.taken_at >= NEW_S), key=lambda one: one.taken_at
-        )
+        if place:
+            # A share is small, and an address of the engine's choice would be of no use.
+            addresses, former = place.addresses(), [one for one in self.entries if place.has(one.address)]
+        else:
+            addresses = map(str, IPv4Network(self.range).hosts() if self.range else ())
+            former = [one for one in self.entries if now - one.taken_at >= NEW_S]
+        former.sort(key=lambda one: one.taken_at)
         choices = chain(
             (address for address in addresses if address not in known), (one.address for one in former)
         )

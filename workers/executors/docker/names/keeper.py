@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -18,6 +18,7 @@ from workers.executors.base import LABEL, ExecutionRequest, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Entry, Page
 from workers.executors.docker.names.fronts import Fronts
+from workers.executors.docker.names.routes import name_servers
 from workers.executors.docker.names.seats import FRONT, Listed, Seats, holder_of
 from workers.executors.docker.names.separate import Bridge, Bridges
 from workers.executors.docker.names.tool import Step, Tool
@@ -28,6 +29,11 @@ from workers.executors.docker.rules.seat import KEY, Seat, names_in
 from workers.executors.docker.terminal import is_in
 
 SOCKETS: Final = ("tcp", "tcp6", "udp", "udp6")
+# The engine asks at most three name servers.
+FALLBACKS_MAX: Final = 2
+# The key of neighbours without a seat here: those on other machines, and those at an address of the engine's choice.
+ELSEWHERE: Final = " elsewhere"
+OWN_SERVERS: Final = "it has name servers of its own, so it does not find the names on other machines"
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +74,7 @@ class Keeper:
                 self._bridge(request, network)
         lacking = self._tool.lacking(deployment_id) if naming and naming.fronted else ""
         first, *others = (self._seat(request, place, None if lacking else naming) for place in places)
-        seat = replace(first, others=tuple(others))
+        seat = self._with_servers(request, replace(first, others=tuple(others)))
         if not lacking:
             return replace(seat, publishes=not (naming and naming.fronted))
         # Each copy answers to the names itself, and the first one has the ports.
@@ -77,11 +83,41 @@ class Keeper:
             one for one in self._running(deployment_id).values() if holder_of(one) != request.allocation_id
         )
         taken = any(port.get("PublicPort") in public for one in copies for port in one["Ports"] or ())
-        return replace(seat, publishes=not taken, notes=(f"it has no front, because {lacking}",))
+        return replace(seat, publishes=not taken, notes=(*seat.notes, f"it has no front, because {lacking}"))
+
+    def _with_servers(self, request: ExecutionRequest, seat: Seat) -> Seat:
+        """Let a container ask the router for names, if its deployment has one here."""
+        deployment_id = request.network_of or request.deployment_id
+        if not self._is_spread(deployment_id):
+            return seat
+        if request.params.get("dns"):
+            return replace(seat, notes=(OWN_SERVERS,))
+        bridges = (
+            self._bridges.named(deployment_id, one.network.key) for one in attachments_of(request.params)
+        )
+        router = next(filter(None, map(self._seats.router_in, bridges)), "")
+        # The machine's own servers answer while the router is away, and when it has gone.
+        own = [str(one) for one in name_servers() if not one.is_loopback] if self._engine.is_local else []
+        return replace(seat, servers=(router, *own[:FALLBACKS_MAX])) if router else seat
+
+    def _is_spread(self, deployment_id: str) -> bool:
+        return self._seats.parts.of(deployment_id) is not None
+
+    def _neighbours(self, deployment_id: str, running: Mapping[str, Listed]) -> list[tuple[str, float]]:
+        """Return the key of the names and the time of the start of all who may have resolved a name."""
+        part = self._seats.parts.of(deployment_id)
+        here = [(one["Labels"].get(KEY, ELSEWHERE), one["Created"]) for one in running.values()]
+        return [*here, (ELSEWHERE, part.since)] if part else here
 
     def _bridge(self, request: ExecutionRequest, network: Network) -> Bridge:
         deployment_id = request.network_of or request.deployment_id
-        return self._bridges.ensure(deployment_id, network, guest=request.of_other_site)
+        return self._ensure(deployment_id, network, guest=request.of_other_site)
+
+    def _ensure(self, deployment_id: str, network: Network, *, guest: bool) -> Bridge:
+        place = self._seats.parts.place(deployment_id, network.key)
+        return self._bridges.ensure(
+            deployment_id, network, guest=guest, planned=place.subnet if place else None
+        )
 
     def _seat(self, request: ExecutionRequest, place: Attachment, naming: Naming | None) -> Seat:
         """Return its place in one network. Without a `naming` it has all its names at once."""
@@ -90,7 +126,9 @@ class Keeper:
             wish = Seat(naming.names_in(place), place.address, naming.key)
         else:
             wish = Seat((*names_in(request), *place.aliases), place.address, network=bridge.name)
-            if not place.network.subnet:
+            # A router must know beforehand which addresses belong to one container.
+            several = len(attachments_of(request.params)) > 1 and self._is_spread(bridge.deployment_id)
+            if not place.network.subnet and not several:
                 return wish  # the engine has addresses of its own there
         return self._seats.take(
             bridge,
@@ -107,7 +145,7 @@ class Keeper:
             return ""
         with self._engine.errors("looking at the deployment's network"):
             running = self._running(deployment_id)
-            alone = len(running) < 2
+            alone = len(self._neighbours(deployment_id, running)) < 2
             if (naming.fronted or not alone) and self._tool.lacking(deployment_id):
                 return "this machine cannot pass a name on to another container"
             page = self._seats.page(self._bridges.named(deployment_id, ""))
@@ -126,11 +164,13 @@ class Keeper:
                 self._fronts.point(
                     running[front.id]["Id"], sorted(one[network] for one in targets if network in one)
                 )
-            bridges = self._bridges.tidy(deployment_id, layout.networks)
+            part = self._seats.parts.of(deployment_id)
+            bridges = self._bridges.tidy(deployment_id, {*layout.networks, *(part.places if part else ())})
+            neighbours = self._neighbours(deployment_id, running)
             pages = {bridge: self._give_names(bridge, layout, running) for bridge in bridges}
             heirs: dict[str, dict[Bridge, Inheritance]] = {}
             for bridge, page in pages.items():
-                for one in _inheritances(page, running):
+                for one in _inheritances(page, running, neighbours):
                     heirs.setdefault(one.heir.holder, {})[bridge] = one
             for holder, inherited in heirs.items():
                 self._inherit(deployment_id, running[holder], inherited)
@@ -144,7 +184,7 @@ class Keeper:
             if entry.named_at is None and entry.holder in names and entry.holder in running:
                 self._seats.name(bridge, entry, running[entry.holder]["Id"], names[entry.holder])
         with self._seats.book.changing(bridge.page) as page:
-            started = ((one["Labels"].get(KEY, ""), one["Created"]) for one in running.values())
+            started = self._neighbours(bridge.deployment_id, running)
             page.prune({*layout.live, *running}, started, time.time())
         return page
 
@@ -168,7 +208,7 @@ class Keeper:
     def _bridge_of(self, deployment_id: str, front: Front) -> Bridge:
         if front.network.subnet:
             return self._bridges.named(deployment_id, front.network.key)
-        return self._bridges.ensure(deployment_id, front.network, guest=True)
+        return self._ensure(deployment_id, front.network, guest=True)
 
     def _inherit(
         self, deployment_id: str, container: Listed, inherited: Mapping[Bridge, Inheritance]
@@ -211,7 +251,7 @@ class Keeper:
             own = (page := self._seats.book.read(bridge.page)).of(holder)
             named = page.named(own.key) if own and own.named_at is not None else []
             heirs = [entry for entry in named if entry.holder in running and entry is not own]
-            if heirs and _has_neighbours((heir := heirs[-1]).key, running):
+            if heirs and _has_neighbours((heir := heirs[-1]).key, self._neighbours(deployment_id, running)):
                 passed = {entry.address: heir.address for entry in named if entry is not heir}
                 by_heir.setdefault(heir.holder, {}).update(passed)
         for heir_id, passed in by_heir.items():
@@ -252,14 +292,16 @@ class Keeper:
         return {holder_of(one): one for one in found if one["State"] == "running" and holder_of(one)}
 
 
-def _inheritances(page: Page, running: Mapping[str, Listed]) -> Iterator[Inheritance]:
+def _inheritances(
+    page: Page, running: Mapping[str, Listed], neighbours: Sequence[tuple[str, float]]
+) -> Iterator[Inheritance]:
     """Yield one running container for each set of names. While several have them, the earlier heir stays it."""
     for key in sorted({entry.key for entry in page.entries}):
         named = [entry for entry in page.named(key) if entry.holder in running]
         heir = next((entry for entry in named if entry.told or len(named) == 1), None)
-        if heir is not None and _has_neighbours(key, running):
+        if heir is not None and _has_neighbours(key, neighbours):
             yield Inheritance(heir, [entry.address for entry in page.named(key) if entry not in named])
 
 
-def _has_neighbours(key: str, running: Mapping[str, Listed]) -> bool:
-    return any(one["Labels"].get(KEY) != key for one in running.values())
+def _has_neighbours(key: str, neighbours: Sequence[tuple[str, float]]) -> bool:
+    return any(other != key for other, _ in neighbours)

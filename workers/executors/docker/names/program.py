@@ -22,7 +22,8 @@ REQUEST, ACK, REPLACE, DUMP, CREATE, APPEND = 1, 4, 0x100, 0x300, 0x400, 0x800
 ERROR, DONE, NESTED = 2, 3, 0x8000
 BATCH_BEGIN, BATCH_END, TABLES, TRACKING = 16, 17, 10, 1
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, NEW_RULE, NEW_SET = 0, 2, 3, 6, 9
-PREROUTING, POSTROUTING = 0, 4
+PREROUTING, OUTPUT, POSTROUTING = 0, 3, 4
+DNS_PORT = struct.pack("!H", 53)
 ESTABLISHED, CLOSE_WAIT, LISTEN = 1, 8, 10
 # Members of `struct tcp_info`: unacked, last_data_sent, last_data_recv, notsent_bytes, data_segs_in and data_segs_out.
 TCP_INFO = struct.Struct("24xI16xI4xI88xI4xII")
@@ -134,8 +135,20 @@ def balance(targets: list[str]) -> None:
         reply = _parsed(found[2])
         datagrams = _parsed(reply[2])[1][0] == socket.IPPROTO_UDP
         if datagrams and socket.inet_ntoa(_parsed(reply[1])[1]) not in targets:
-            with suppress(FileNotFoundError):
-                _ask(NETFILTER, [_netfilter(TRACKING, 2, ACK, _nested(1, found[1]))])
+            _forget(found[1])
+
+
+def _forget(flow: bytes) -> None:
+    with suppress(FileNotFoundError):
+        _ask(NETFILTER, [_netfilter(TRACKING, 2, ACK, _nested(1, flow))])
+
+
+def _from_link() -> bytes:
+    return _step("meta", _numbered(1, 8)) + _equals(struct.pack("H", 1))  # iiftype ether
+
+
+def _drop() -> bytes:
+    return _step("immediate", _attribute(1, 0), _nested(2, _nested(2, _attribute(1, 0))))
 
 
 def _arrives_for(address: str) -> bytes:
@@ -173,8 +186,7 @@ def relay(heirs: dict[str, str]) -> None:
     They are not translated, and the heir answers directly. So these connections outlive this container.
     """
     table, flows = "dms_relay", "moved"
-    arrives = _step("meta", _numbered(1, 8)) + _equals(struct.pack("H", 1))  # iiftype ether
-    tcp = arrives + _step("meta", _numbered(1, 16)) + _equals(bytes([socket.IPPROTO_TCP]))
+    tcp = _from_link() + _step("meta", _numbered(1, 16)) + _equals(bytes([socket.IPPROTO_TCP]))
     mask = _nested(4, _attribute(1, b"\x12")) + _nested(5, _attribute(1, b"\0"))
     opens = (
         _step("payload", _numbered(1, 2, 13, 1))
@@ -183,11 +195,10 @@ def relay(heirs: dict[str, str]) -> None:
     )
     # The sender's address and both ports, in the first two words of register 1.
     key = _step("payload", _numbered(8, 1, 12, 4)) + _step("payload", _numbered(9, 2, 0, 4))
-    drop = _step("immediate", _attribute(1, 0), _nested(2, _nested(2, _attribute(1, 0))))
     note = tcp + opens + key + _step("dynset", _numbered(flows, 1, 0, 8))
     noted = tcp + key + _step("lookup", _numbered(flows, 8))
     moves = [
-        noted + _arrives_for(address) + _address(heir) + _step("dup", _numbered(1)) + drop
+        noted + _arrives_for(address) + _address(heir) + _step("dup", _numbered(1)) + _drop()
         for address, heir in heirs.items()
     ]
     described = _numbered(table, flows, 0x20, 0, 8) + _nested(9, _attribute(1, 1 << 20)) + _attribute(10, 1)
@@ -196,6 +207,54 @@ def relay(heirs: dict[str, str]) -> None:
         _netfilter(TABLES, NEW_SET, CREATE, described),
         *_chain(table, "filter", PREROUTING, -300, note, *moves),
     )
+
+
+def look_up(server: str, instead_of: str) -> None:
+    """Send lookups to `server` instead of one name server, or else of those in resolv.conf. No `server` ends that."""
+    table, lines = "dms_lookups", Path("/etc/resolv.conf").read_text().splitlines()
+    listed = [words[1] for words in map(str.split, lines) if len(words) > 1 and words[0] == "nameserver"]
+    asked = [instead_of] if instead_of else [one for one in listed if ":" not in one]
+    # The engine's name server is on the loopback, whose packets leave by a link only with `route_localnet`.
+    opens = bool(server) and any(one.startswith("127.") for one in asked)
+    if not opens:
+        _route_loopback(allowed=False)
+    lookup = _step("payload", _numbered(1, 2, 2, 2)) + _equals(DNS_PORT)
+    # That setting would let neighbours reach what listens on the loopback, or pose as it.
+    strays = [
+        _from_link() + _step("payload", _numbered(1, 1, at, 1)) + _equals(b"\x7f") + _drop()
+        for at in (12, 16)
+    ]
+    chains = (
+        ()
+        if not server
+        else (
+            *_chain(table, "filter", PREROUTING, -300, *strays),
+            # It comes before the engine's own translation of that port.
+            *_chain(
+                table,
+                "nat",
+                OUTPUT,
+                -110,
+                *(_arrives_for(one) + lookup + _translate(server) for one in asked),
+            ),
+            *_chain(table, "nat", POSTROUTING, 90, _arrives_for(server) + lookup + _step("masq")),
+        )
+    )
+    _load(table, *chains)
+    if opens:
+        _route_loopback(allowed=True)
+    # A program that keeps its socket would stay with the server before.
+    for flow in _ask(NETFILTER, [_netfilter(TRACKING, 1, DUMP)]):
+        if _parsed(_parsed(original := _parsed(flow[4:])[1])[2]).get(3) == DNS_PORT:
+            _forget(original)
+
+
+def _route_loopback(*, allowed: bool) -> None:
+    """Set `route_localnet` of each link. The files of such settings are read-only in a container."""
+    setting = _nested(26, _nested(socket.AF_INET, _nested(1, _attribute(26, struct.pack("I", allowed)))))
+    for index, name in socket.if_nameindex():
+        if name.startswith("eth"):
+            _ask(ROUTE, [(19, ACK, struct.pack("BxHiII", 0, 0, index, 0, 0) + setting)])
 
 
 def _sockets(*states: int) -> Iterator[tuple[int, int, bool, dict[int, bytes]]]:
@@ -240,7 +299,7 @@ def show(files: list[str]) -> None:
 
 
 STEPS: dict[str, Callable[..., None]] = {
-    step.__name__: step for step in (balance, accept, announce, relay, drain, show)
+    step.__name__: step for step in (balance, accept, announce, relay, look_up, drain, show)
 }
 
 if __name__ == "__main__":

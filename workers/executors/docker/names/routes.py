@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from ipaddress import IPv4Network
+from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
@@ -36,10 +36,16 @@ def needed_here() -> list[IPv4Network]:
     found = of_machine()
     with suppress(OSError):
         found += routes_in(TABLES.read_text())
+    return [*found, *map(IPv4Network, name_servers())]
+
+
+def name_servers() -> list[IPv4Address]:
+    """Return the machine's name servers, and those that its local one asks."""
+    found: list[IPv4Address] = []
     for file in RESOLVERS:
         with suppress(OSError, ValueError):
-            found += map(IPv4Network, _SERVER.findall(file.read_text()))
-    return found
+            found += map(IPv4Address, _SERVER.findall(file.read_text()))
+    return list(dict.fromkeys(found))
 
 
 def captured(

@@ -13,8 +13,9 @@ from docker.errors import NotFound
 from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
+from workers.executors.docker.names.parts import Parts, Place
 from workers.executors.docker.names.separate import RANGE, Bridge
-from workers.executors.docker.names.subnets import halves
+from workers.executors.docker.names.subnets import halves, subnets_of
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.seat import KEY, Seat, aliases
 
@@ -37,6 +38,7 @@ class Seats:
 
     def __init__(self, engine: Engine, home: Path) -> None:
         self._engine = engine
+        self.parts = Parts(home)
         self.book = Book(home / "work" / "addresses", home / "run" / "docker-addresses.lock")
 
     def page(self, bridge: Bridge) -> Page:
@@ -80,17 +82,29 @@ class Seats:
             )
             raise ExecutorError(Cause.START_FAILED, detail, transient=True)
         used.update(one["Gateway"] for one in _pools(found) if one.get("Gateway"))
+        place = self._place(bridge, found)
         with self.book.changing(bridge.page) as page:
             page.fixed = sorted(fixed) or page.fixed
             if wish.address:
                 entry: Entry | None = page.fix(holder, wish.key, wish.address, time.time())
             else:
-                entry = page.take(holder, wish.key, used, time.time())
+                entry = page.take(holder, wish.key, used, time.time(), place)
         if entry is None:
             return Seat(wish.names, network=bridge.name)
         return Seat(
             () if entry.named_at is None else wish.names, entry.address, wish.key, network=bridge.name
         )
+
+    def router_in(self, bridge: Bridge) -> str:
+        """Return the address of the router in a network; "" if it has none."""
+        planned = self.parts.place(bridge.deployment_id, bridge.key)
+        place = planned and self._place(bridge, self._network(bridge.name))
+        return str(place.share.router) if place else ""
+
+    def _place(self, bridge: Bridge, found: Mapping[str, Any]) -> Place | None:
+        """Return the machine's share of a network, unless that has not got the subnet of the plan."""
+        place = self.parts.place(bridge.deployment_id, bridge.key)
+        return place if place and place.subnet in subnets_of(found) else None
 
     def name(self, bridge: Bridge, entry: Entry, container: str, names: Sequence[str]) -> None:
         """Give a running container its names.

@@ -234,6 +234,8 @@ def container(
         | {f"{port}/tcp": {} for port in params.get("expose") or ()},
         "HostConfig": _host_config(request, surroundings, publishes=seat.publishes),
     }
+    if seat.servers:
+        document["HostConfig"]["Dns"] = list(seat.servers)
     if entrypoint is not None:
         document |= {"Entrypoint": list(entrypoint), "Cmd": []}
     else:

@@ -11,6 +11,8 @@ from workers.executors.base import LABEL, ExecutionRequest
 
 # The label with the `Naming.key` of a container whose address the node has chosen.
 KEY = f"{LABEL}.names"
+# The label with the address of the router that a container has as its first name server.
+RESOLVER = f"{LABEL}.resolver"
 HOSTNAME_MAX = 63
 
 
@@ -19,6 +21,7 @@ class Seat:
     """The `names` that a container has from its start. Without an `address`, the engine chooses one.
 
     `network` is the engine's name. The seat in a container's first network holds those in its `others`.
+    Beside a router it has name `servers`, of which the router is the first.
     """
 
     names: tuple[str, ...]
@@ -28,11 +31,13 @@ class Seat:
     notes: tuple[str, ...] = ()
     network: str = ""
     others: tuple[Seat, ...] = ()
+    servers: tuple[str, ...] = ()
 
     @property
     def labels(self) -> dict[str, str]:
         """The labels by which the node finds the seat again."""
-        return next(({KEY: one.key} for one in (self, *self.others) if one.address), {})
+        found = next(({KEY: one.key} for one in (self, *self.others) if one.address), {})
+        return found | ({RESOLVER: self.servers[0]} if self.servers else {})
 
     @property
     def endpoint(self) -> dict[str, Any]:

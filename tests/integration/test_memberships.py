@@ -1,0 +1,284 @@
+"""Two engines in namespaces follow one plan: subnets, addresses, names, and what is left after the end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deployments.allocation.rules.names import Layout, Naming
+from deployments.ensemble.members.networks import Network, attachments_of
+from deployments.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
+from tests.integration.docker_rig import Rig, wait_for
+from tests.support.require import require
+from tests.support.world import INTERNET, INTERNET_NAME, Machine, World, world
+from workers.executors.base import Membership
+from workers.executors.docker import DockerExecutor
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.names import routes
+from workers.executors.docker.rules.container import container_name
+
+SUBNET = IPv4Network("10.217.4.0/22")
+SERVE = "mkdir /tmp/www; echo $0 > /tmp/www/index.html; exec httpd -f -p 8080 -h /tmp/www"
+
+
+class Node(Rig):
+    """A node on a machine of the world. Its executor sees that machine's addresses and routes."""
+
+    def __init__(self, machine: Machine, home: Path, deployment: str = "") -> None:
+        super().__init__(home)
+        self.machine, self.id = machine, machine.plan.name
+        self.deployment = deployment or self.deployment
+        self.networks: tuple[Network, ...] = ()
+        self.restart()
+
+    def restart(self) -> None:
+        self.docker = DockerExecutor(
+            self.node, self.home, engine=Engine({"DOCKER_HOST": self.machine.docker_host})
+        )
+
+    def serve(self, name: str, instance: str = "", **params: Any) -> str:
+        naming = Naming(name, (name,), places=attachments_of(params))
+        allocation = f"{self.deployment}_node.{instance or name}"
+        with self.machine.inside.entered():
+            command = ("sh", "-c", SERVE, instance or name)
+            return self.start(*command, allocation_id=allocation, dns_name=name, naming=naming, params=params)
+
+    def join(self, plan: Plan, *, guest: bool = False) -> Report:
+        hosts = (IPv4Address(self.machine.plan.address),)
+        wish = Membership(
+            deployment_id=self.deployment, member_id=self.id, plan=plan, hosts=hosts, guest=guest
+        )
+        with self.machine.inside.entered():
+            return self.docker.join(replace(wish, networks=self.networks))
+
+    def page(self, execution: str, host: str) -> str:
+        command = ["timeout", "2", "wget", "-qO-", f"http://{host}:8080/"]
+        code, text = self.docker.run_inside(execution, command, timeout_s=20, max_bytes=1000)
+        return "" if code else text.decode().strip()
+
+    def containers(self) -> list[Any]:
+        return self.machine.client.api.containers(all=True, filters={"label": f"dms.node={self.node}"})
+
+
+def planned(nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Sequence[Report] = ()) -> Plan:
+    """Return a plan in which each node has eight addresses from the top of each subnet, and those that it holds."""
+    members = []
+    for number, node in enumerate(nodes, 2):
+        report = next((one for one in reports if one.member == node.id), Report(member=node.id))
+        shares = []
+        for key, subnet in subnets.items():
+            block = list(subnet.subnets(new_prefix=29))[-number]
+            held = (at for one in report.holdings if one.segment.key == key for at in one.addresses)
+            ranges = (block, *(IPv4Network(at) for at in held if at not in block))
+            shares.append(Share(segment=key, ranges=ranges, router=block[-1]))
+        members.append(
+            Member(id=node.id, shares=shares, public_key=report.public_key, endpoints=report.endpoints)
+        )
+    return Plan(
+        generation=1 + max((one.generation for one in reports), default=0),
+        segments=[Segment(key=key, subnet=subnet) for key, subnet in subnets.items()],
+        members=members,
+        names=[name for one in reports for name in one.names],
+    )
+
+
+def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> Plan:
+    """Go through the generations of a plan until the machines have a way to each other, and know all names."""
+    reports = [one.join(planned(nodes, subnets)) for one in nodes]
+    plan = planned(nodes, subnets, reports)
+
+    def are_linked() -> bool:
+        return [link.way for one in nodes for link in one.join(plan).links] == [Way.DIRECT] * 2
+
+    wait_for(are_linked, "the link")
+    return plan
+
+
+def told(nodes: Sequence[Node], plan: Plan) -> Plan:
+    """Bring the names of each machine to the other one."""
+    names = tuple(name for one in nodes for name in one.join(plan).names)
+    plan = plan.model_copy(update={"names": names, "generation": plan.generation + 1})
+    for one in nodes:
+        one.join(plan)
+    return plan
+
+
+@pytest.fixture(scope="module")
+def machines() -> Iterator[World]:
+    for program in ("wg", "wireguard_go", "dnsmasq", "nft"):
+        require(program)
+    with world("", "") as made, made.internet.serving("internet"):
+        yield made
+
+
+@pytest.fixture
+def nodes(machines: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[Node, Node]]:
+    monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
+    monkeypatch.setattr(routes, "RESOLVERS", (tmp_path / "resolv.conf",))
+    left = Node(machines.machines[0], tmp_path / "left")
+    right = Node(machines.machines[1], tmp_path / "right", left.deployment)
+    (tmp_path / "resolv.conf").write_text(f"nameserver {right.machine.router}\n")
+    yield left, right
+    for one in (left, right):
+        for found in one.docker.executions(one.node):
+            one.docker.remove(found.execution_id)
+        for deployment in one.docker.deployments(one.node):
+            one.docker.remove_deployment(deployment)
+        one.docker.stand_by(wanted=False)
+        assert one.containers() == [] == one.docker.joined()
+        assert one.machine.client.api.networks(filters={"label": f"dms.node={one.node}"}) == []
+
+
+def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: tuple[Node, Node]) -> None:
+    left, right = nodes
+    web, _ = left.serve("web"), left.serve("cache")
+    alone = left.join(Plan(generation=1))
+    (holding,) = alone.holdings
+    assert (alone.public_key, [one.name for one in alone.names]) == (None, ["cache", "web"])
+
+    plan = linked(nodes, {"": holding.segment.subnet})
+    db = right.serve("db")
+    told(nodes, plan)
+    (share,) = plan.members[1].shares
+    assert IPv4Address(right.docker.inspect(db).priv_addr) in share.ranges[0]
+    hosts = ("db", "db.internal", "cache", "web.internal", INTERNET_NAME)
+    for node, execution in ((left, web), (right, db)):
+        assert [node.page(execution, host) for host in hosts] == ["db", "db", "cache", "web", "internet"]
+
+    for one in nodes:
+        one.restart()
+        one.docker.leave(one.deployment)
+    assert (len(left.containers()), len(right.containers())) == (2, 1)
+    assert [left.page(web, host) for host in ("cache", "db", INTERNET_NAME)] == ["cache", "", "internet"]
+    assert right.page(db, INTERNET_NAME) == "internet"
+
+
+@pytest.mark.long
+def test_a_router_stays_without_peers_for_a_container_that_has_no_other_name_server(
+    nodes: tuple[Node, Node], tmp_path: Path
+) -> None:
+    left, right = nodes
+    (tmp_path / "resolv.conf").write_text("nameserver 127.0.0.1\n")
+    plan = linked(nodes, {"": SUBNET})
+    web, db = left.serve("web"), right.serve("db")
+    told(nodes, plan)
+    address = right.docker.inspect(db).priv_addr
+    assert left.page(web, address) == "db"
+    left.docker.leave(left.deployment)
+    assert [left.page(web, host) for host in (INTERNET_NAME, address)] == ["internet", ""]
+    left.docker.remove(web)
+    left.docker.leave(left.deployment)
+    assert left.containers() == [] == left.docker.joined()
+
+
+def test_a_subnet_that_the_machine_needs_or_has_not_set_aside_is_taken(nodes: tuple[Node, Node]) -> None:
+    left, _ = nodes
+    routed, foreign = IPv4Network("10.218.0.0/22"), IPv4Network("10.99.0.0/22")
+    left.machine.inside.run("ip", "route", "add", "10.218.1.0/24", "via", left.machine.router)
+    for subnet in (routed, foreign, IPv4Network("10.219.0.0/16")):
+        report = left.join(planned(nodes, {"": subnet}), guest=True)
+        assert (report.taken, report.public_key, left.containers()) == ((subnet,), None, [])
+    # The owner's own plan may have it. Until something runs, the subnet can still change.
+    assert left.join(planned(nodes, {"": foreign})).taken == ()
+    assert left.join(planned(nodes, {"": SUBNET})).taken == ()
+    web = left.serve("web")
+    assert IPv4Address(left.docker.inspect(web).priv_addr) in SUBNET
+    report = left.join(planned(nodes, {"": foreign}))
+    assert (report.taken, [one.segment.subnet for one in report.holdings]) == ((foreign,), [SUBNET])
+    assert left.page(web, INTERNET) == "internet"
+
+
+@pytest.mark.long
+def test_named_networks_keep_their_meaning_over_two_machines(nodes: tuple[Node, Node]) -> None:
+    left, right = nodes
+    back = {"name": "back", "internal": True}
+    left.networks = right.networks = (Network(**back),)
+    plan = linked(nodes, {"": SUBNET, left.networks[0].key: IPv4Network("10.217.8.0/22")})
+    proxy, app = left.serve("proxy"), left.serve("app", in_networks=[back, {"name": "default"}])
+    db = right.serve("db", in_networks=[back])
+    told(nodes, plan)
+    assert [left.page(app, host) for host in ("db", "proxy")] == ["db", "proxy"]
+    with left.machine.inside.entered():
+        for networks in ([back, {"name": "default"}], [back]):  # the very first lookup of a one-off
+            fetch = ("timeout", "5", "wget", "-qO-", "http://db:8080/")
+            assert left.run(*fetch, params={"in_networks": networks})[1] == "db\n"
+    assert [right.page(db, host) for host in ("app", "proxy", INTERNET)] == ["app", "", ""]
+    assert [left.page(proxy, host) for host in ("db", right.docker.inspect(db).priv_addr)] == ["", ""]
+
+
+@pytest.mark.long
+def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
+    nodes: tuple[Node, Node],
+) -> None:
+    left, right = nodes
+    plan = linked(nodes, {"": SUBNET})
+    web, old = left.serve("web"), right.serve("db")
+    plan = told(nodes, plan)
+    address = right.docker.inspect(old).priv_addr
+    right.serve("db", "db~2")
+    assert [str(one.address) for one in right.join(plan).names] == [address]  # the successor is not ready yet
+
+    successor = f"{right.deployment}_node.db~2"
+    layout = Layout({successor: Naming("db", ("db",))}, live=frozenset([successor]))
+    right.docker.arrange(right.deployment, layout)
+    right.docker.remove(old)
+    right.docker.arrange(right.deployment, layout)
+    told(nodes, plan)
+    assert left.page(web, address) == "db~2"
+    wait_for(lambda: left.page(web, "db") == "db~2", "the name of the successor")
+
+
+@pytest.mark.long
+def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: tuple[Node, Node]) -> None:
+    left, right = nodes
+    web = left.serve("web")
+    plan = linked(nodes, {"": left.join(Plan(generation=1)).holdings[0].segment.subnet})
+    db = right.serve("db")
+    plan = told(nodes, plan)
+    left.machine.client.api.restart(container_name(left.node, web), timeout=0)
+    assert left.page(web, "db") == ""
+    (router,) = (one for one in right.containers() if "dms.allocation" not in one["Labels"])
+    right.machine.client.api.kill(router["Id"])
+
+    def mended() -> bool:
+        for one in nodes:
+            one.join(plan)
+        return (left.page(web, "db"), right.page(db, "web")) == ("db", "web")
+
+    wait_for(mended, "the names", 60)
+
+
+@pytest.mark.long
+def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
+    left, _ = nodes
+    web = left.serve("web")
+    left.join(planned(nodes, {"": left.join(Plan(generation=1)).holdings[0].segment.subnet}))
+    found = left.docker.inspect(web)
+    own = ("sh", "-c", "httpd -p 127.0.0.9:8081 -h /tmp/www")
+    assert left.docker.run_inside(web, own, timeout_s=20, max_bytes=100)[0] == 0
+    neighbour = left.docker.inspect(left.serve("neighbour"))
+
+    def within(pid: int, script: str) -> str:
+        return left.machine.inside.run("nsenter", "-t", str(pid), "-n", "sh", "-c", script).strip()
+
+    within(
+        neighbour.pid, "sysctl -w net.ipv4.conf.all.route_localnet=1 && ip route del 127.0.0.0/8 table local"
+    )
+    within(neighbour.pid, f"ip route add 127.0.0.9 via {found.priv_addr}")
+    fetch = "timeout 2 busybox wget -qO- http://127.0.0.9:8081/ || true"
+    assert within(neighbour.pid, fetch) == ""
+    within(found.pid, "nft delete table ip dms_lookups")  # the control
+    assert within(neighbour.pid, fetch) == "web"
+
+
+def test_only_nodes_on_one_engine_have_the_same_digest(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+    left, right, twin = (
+        one.docker.availability().router for one in (*nodes, Node(nodes[0].machine, tmp_path))
+    )
+    assert left == twin != right
+    assert right
