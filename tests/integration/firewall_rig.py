@@ -22,7 +22,7 @@ OPEN, GUEST, SEALED = Egress(), Egress(Reach.INTERNET), Egress(Reach.NOTHING)
 SERVE = ("sh", "-c", "echo served >/tmp/index.html; exec httpd -f -p 80 -h /tmp")
 # Prints the name of each `name=address` that answers.
 DIAL = """for one; do
-    (timeout 1.5 wget -q -O - "http://${one#*=}/" 2>/dev/null | grep -q . && echo "${one%%=*}") &
+    (timeout 3 wget -q -O - "http://${one#*=}/" | grep -q . && echo "${one%%=*}") 2>/dev/null &
 done; wait"""
 FAR = {"internet", "by name"}
 

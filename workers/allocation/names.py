@@ -21,6 +21,7 @@ from workers.allocation.request import executor_of
 from workers.executors.base import ExecutorError
 from workers.executors.docker.network import locked
 from workers.executors.registry import executors
+from workers.firewall.orders import guard
 from workers.subnet import joining
 
 logger = logging.getLogger(__name__)
@@ -32,7 +33,10 @@ def arrange(deployment_id: str, *, ready: Collection[str] = ()) -> None:
     if executor := executors(did).get(changing(deployment_id, node_id) or ""):
         # The rows are read in turn, or an older reading could undo a newer one. Deployments share 16 locks.
         with locked(settings.DMS_HOME.path("run", f"names-{deployment_id[:1]}.lock")):
-            executor.arrange(deployment_id, layout_on(node_id, deployment_id, ready))
+            layout = layout_on(node_id, deployment_id, ready)
+            if layout.fronts:  # a front may be the first in a new network
+                guard(executor, deployment_id)
+            executor.arrange(deployment_id, layout)
     joining.follow(deployment_id)
 
 

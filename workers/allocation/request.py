@@ -38,6 +38,7 @@ from workers.executors.base import (
     ExecutorError,
 )
 from workers.executors.registry import executors
+from workers.firewall.watch import demand_proof
 from workers.image.cleaning import full_for
 from workers.volume.folders import mounts, owner_folder
 from workers.volume.limits import most_of
@@ -108,6 +109,7 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
         deployment_id=allocation.deployment_id,
         network_of=joined.pk if joined else "",
         egress=_egress(allocation, joined),
+        demand_proof=partial(demand_proof, allocation.node),
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,
         owner_did=allocation.keeper,
@@ -172,10 +174,6 @@ def _egress(allocation: Allocation, joined: Deployment | None) -> Egress:
     if egress.reach is not Reach.NOTHING and ensemble_in(allocation.version_id).sealed:
         why = "the network that it joins has a way out" if settings.FIREWALL else "the firewall is off here"
         raise ExecutorError(Cause.CONFINEMENT, f"its ensemble has `egress: none`, but {why}")
-    if egress.reach is Reach.NOTHING and not allocation.node.firewall:
-        raise ExecutorError(
-            Cause.CONFINEMENT, "it must have no way out, but this node has proved no firewall"
-        )
     return egress
 
 

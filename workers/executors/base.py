@@ -183,6 +183,8 @@ class ExecutionRequest:
     chosen: tuple[Attachment, ...] = ()
     # How far its deployment gets from this node.
     egress: Egress = Egress()
+    # Raises ExecutorError unless the node has proved the firewall that this egress needs.
+    demand_proof: Callable[[], None] = lambda: None
     hosts: Mapping[str, str] = field(default_factory=dict)
     scripts: tuple[tuple[str, bytes], ...] = ()
     work_dir: Path

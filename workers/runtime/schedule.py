@@ -57,6 +57,7 @@ OF_THE_NODE: dict[str, Entry] = {
     "terminals": every("workers.tasks.execute.terminals", NUMBERS.exec_lost_s, EACH_NODE),
     "benchmark": every("workers.tasks.benchmark.sweep", NUMBERS.benchmark_sweep_s, EACH_NODE),
     "kept-logs": every("workers.tasks.removal.kept", NUMBERS.log_sweep_s, EACH_NODE),
+    "firewall": every("workers.tasks.firewall.look", NUMBERS.firewall_look_s, EACH_NODE),
     "executors": every("workers.tasks.execute.look", NUMBERS.executors_check_s, EACH_NODE),
 }
 BEAT_SCHEDULE: Final = OF_THE_SITE | OF_THE_NODE

@@ -28,6 +28,7 @@ from workers.executors.base import ExecutorError
 from workers.executors.registry import executors
 from workers.executors.services import record_executors
 from workers.files.cleaning import clean_if_due
+from workers.firewall.orders import guard
 from workers.runtime.alone import alone
 from workers.runtime.pool import ENDS, POOL, STARTS, STEPS, Lane, holder_in, send_once
 from workers.tasks import subnet
@@ -100,7 +101,9 @@ def arrange(deployment_id: str) -> None:
 def prepare(deployment_id: str, executor: str) -> None:
     """Create what the deployment's allocations will share on this node, while other sites commit their parts."""
     with suppress(ExecutorError):  # the first start tries again, and reports the reason
-        executors(local_ids()[1])[executor].prepare_deployment(deployment_id)
+        chosen = executors(local_ids()[1])[executor]
+        guard(chosen, deployment_id)
+        chosen.prepare_deployment(deployment_id)
 
 
 @shared_task

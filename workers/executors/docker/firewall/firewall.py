@@ -88,6 +88,8 @@ class Firewall:
                 "it must have no way out, and the machine's own network has one; leave `network_mode` out"
             )
             raise ExecutorError(Cause.CONFINEMENT, detail)
+        if request.egress.guarded:
+            request.demand_proof()
         self.guard(request.deployment_id, request.egress)
         joined = self._files.order(request.network_of) if request.network_of else None
         if sealed and joined and joined.applied.reach is not Reach.NOTHING:

@@ -33,7 +33,10 @@ for _ in $(seq 50); do timeout 2 wget -q -O - http://$0/word && break; sleep 0.1
 DIAL: Final = "timeout 2 wget -q -O - http://$0/word"
 # An engine may give every container the proxy of its owner.
 DIRECT: Final = ["http_proxy=", "HTTP_PROXY="]
-ENGINE_HINT: Final = "The firewall needs Docker Engine, or Podman as root, on a Linux kernel with nftables."
+ENGINE_HINT: Final = (
+    "The firewall needs Docker Engine, or Podman as root, on a Linux kernel with nftables. "
+    "Restart the engine if a program has removed its rules."
+)
 OTHERS_HINT: Final = "Look for a program that removes or overrules the node's table: nft list ruleset"
 
 
@@ -52,6 +55,7 @@ class Prover:
 
     def prove(self) -> Proof:
         """Return whether the firewall holds. ExecutorError if the engine does not answer."""
+        self._engine.client()
         if missing := IMAGE.missing_packages():
             hint = f"Install it (Debian: apt install {' '.join(missing)})."
             return Proof(False, f"this machine lacks the package {' and '.join(missing)}", hint)

@@ -1,0 +1,258 @@
+"""The firewall from the first packet, over restarts, and beside other programs that change the machine's rules."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from ipaddress import IPv4Network
+from pathlib import Path
+from shlex import join
+
+import pytest
+from django.conf import LazySettings
+
+from deployments.ensemble.members.starting import PRE_START
+from dmsweb.testbed.shell import PATH, within
+from node.firewall.rules.egress import Egress, Opening, Proof
+from node.firewall.rules.standing import State as Standing
+from node.firewall.selectors import standing_of
+from node.models import NodeEvent
+from tests.integration.docker_builds import Build
+from tests.integration.docker_rig import wait_for
+from tests.integration.firewall_rig import FAR, GUEST, OPEN, GuardedRig, dialling, node, place, placed
+from tests.integration.vm_rig import VmRig
+from tests.support.namespaces import MOCK_PORT
+from tests.support.world import BEYOND
+from tests.unit.node.machines import make_node
+from workers.executors.base import Cause, ExecutorError, State
+from workers.executors.docker.firewall import rules, table
+from workers.executors.docker.images.base import REFERENCE
+from workers.executors.vm import VmExecutor
+from workers.firewall.watch import STOPPED, TAMPERED, FirewallWatch
+
+__all__ = ["node", "place"]
+
+pytestmark = pytest.mark.long
+BOTH = pytest.mark.parametrize("egress", [OPEN, GUEST], ids=["control", "guest"])
+# Sends a datagram from a container's network to each address, and prints the addresses from which it comes back.
+SEND = """
+import socket, sys
+for host in sys.argv[2:]:
+    family, *_, target = socket.getaddrinfo(host, int(sys.argv[1]), type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, socket.SOCK_DGRAM) as sender:
+        sender.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
+        sender.settimeout(1)
+        try:
+            sender.sendto(b".", target)
+            print(sender.recvfrom(1)[1][0])
+        except OSError:
+            pass
+"""
+ECHO = """
+import socket
+with socket.socket(type=socket.SOCK_DGRAM) as own:
+    own.bind(("", 7000))
+    own.settimeout(60)
+    print(flush=True)
+    own.sendto(*own.recvfrom(1))
+"""
+
+
+def expected(node: GuardedRig, egress: Egress) -> set[str]:
+    return FAR if egress.guarded else set(node.place.targets)
+
+
+def in_network_of(node: GuardedRig, execution_id: str) -> list[str]:
+    return ["nsenter", "--net", "--target", str(node.docker.inspect(execution_id).pid)]
+
+
+def beside(node: GuardedRig, execution_id: str, *command: str) -> str:
+    """Run a program of this machine, with all rights, in the network of a container."""
+    return node.place.machine.inside.run(*in_network_of(node, execution_id), *command)
+
+
+@contextmanager
+def another_firewall(node: GuardedRig, rule: str) -> Iterator[None]:
+    """Have a table that refuses what comes in unasked, as ufw does."""
+    node.place.nft(f"table inet other {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}")
+    try:
+        yield
+    finally:
+        node.place.nft("delete table inet other")
+
+
+@BOTH
+def test_the_first_act_of_a_build_a_hook_a_script_and_a_command_is_guarded(
+    node: GuardedRig, egress: Egress, tmp_path: Path
+) -> None:
+    def dial(who: str) -> list[str]:
+        return dialling({f"{who}: {name}": address for name, address in node.place.targets.items()})
+
+    build = Build(node, tmp_path)
+    (build.top / "dial").write_text(join(dial("build")))
+    request = build(f"FROM {REFERENCE}\nCOPY dial /\nRUN sh /dial\n", *dial("command"), egress=egress)
+    hooks = {PRE_START: [{"cmd": dial("hook")}]}
+    scripts = (("setup", f"#!/bin/sh\n{join(dial('script'))}\n".encode()),)
+    node.docker.start(replace(request, params={**request.params, **hooks}, scripts=scripts))
+    node.ended(request.execution_id)
+    said = node.text(request.execution_id).splitlines()
+    for who in ("build", "hook", "script", "command"):
+        assert {line.partition(f"{who}: ")[2] for line in said} - {""} == expected(node, egress), who
+    assert bool(node.place.on_lan.arrivals) == bool(node.place.on_machine.arrivals) == (egress == OPEN)
+
+
+@BOTH
+def test_a_virtual_machine_is_guarded(node: GuardedRig, egress: Egress, guest_files: Path) -> None:
+    rig = VmRig(node.home, guest_files)
+    rig.node, rig.vm = node.node, VmExecutor(node.node, node.home, engine=node.engine)
+    name = rig.vm.start(replace(rig.machine(), egress=egress)).execution_id
+    wait_for(lambda: "guest is up" in rig.log(name), "the guest", 150)
+    # An emulated processor is slow.
+    command = [word.replace("timeout 3", "timeout 20") for word in dialling(node.place.targets)]
+    assert set(rig.inside(name, *command)[0].splitlines()) == expected(node, egress)
+
+
+@BOTH
+def test_broadcasts_reach_only_the_neighbours_and_ipv6_reaches_nothing(
+    node: GuardedRig, egress: Egress
+) -> None:
+    app, mate = node.serve(egress), node.serve(egress, "mate")
+    machine, address = node.place.machine, node.docker.inspect(app).priv_addr
+    bridge = machine.inside.run("ip", "route", "get", address).split()[2]
+    machine.inside.run("sh", "-c", f"echo 0 >/proc/sys/net/ipv6/conf/{bridge}/disable_ipv6")
+    machine.inside.run("ip", "address", "add", "fe80::1/64", "dev", bridge, "nodad")
+    beside(node, app, "sh", "-c", "echo 0 >/proc/sys/net/ipv6/conf/eth0/disable_ipv6")
+    beside(node, app, "ip", "address", "add", "fe80::2/64", "dev", "eth0", "nodad")
+    for target in ("255.255.255.255", "fe80::1%eth0"):
+        node.place.on_machine.arrivals.clear()
+        beside(node, app, sys.executable, "-c", SEND, str(MOCK_PORT), target)
+        assert bool(node.place.on_machine.arrivals) == (egress == OPEN), target
+    command = [*in_network_of(node, mate), sys.executable, "-c", ECHO]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as echo:
+        assert echo.stdout and echo.stdout.readline()
+        answer = beside(node, app, sys.executable, "-c", SEND, "7000", "255.255.255.255")
+        echo.kill()
+    assert answer.strip() == node.docker.inspect(mate).priv_addr
+
+
+def test_no_packet_passes_while_the_table_is_replaced(node: GuardedRig) -> None:
+    app = node.serve(GUEST)
+    loop = f"for _ in $(seq 3000); do wget -q -O - http://{BEYOND[0]}:{MOCK_PORT}/; done 2>&1"
+    dialler = node.start("sh", "-c", loop, egress=GUEST, dns_name="dialler")
+    wait_for(lambda: "refused" in node.text(dialler), "the first try")
+    for port in range(1, 25):
+        node.docker.guard(node.deployment, replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0]), port),)))
+    assert not node.place.on_lan.arrivals
+    node.docker.guard(node.deployment, replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0])),)))
+    assert node.reached(app) == {*FAR, "private"}
+
+
+def test_a_changed_local_network_with_public_addresses_is_closed_at_the_next_look(node: GuardedRig) -> None:
+    machine, app = node.place.machine, node.serve(GUEST)
+    machine.lan.run("ip", "address", "add", "192.0.2.1/24", "dev", "lan")
+    machine.inside.run("ip", "address", "add", "192.0.2.2/24", "dev", "lan")
+    more = {"neighbour": f"192.0.2.1:{MOCK_PORT}", "new address": f"192.0.2.2:{MOCK_PORT}"}
+    assert node.reached(app, more) == {*FAR, "neighbour"}
+    node.firewall.look(dict)
+    assert node.reached(app, more) == FAR
+
+
+def test_two_nodes_on_one_engine_keep_their_own_rules(node: GuardedRig) -> None:
+    second = GuardedRig(node.home / "second", node.place)
+    try:
+        theirs = second.serve(replace(GUEST, openings=(Opening(IPv4Network(BEYOND[0])),)))
+        own = node.serve(GUEST)
+        assert (node.reached(own), second.reached(theirs)) == (FAR, {*FAR, "private"})
+    finally:
+        second.clean(node.place.machine.client)
+    assert (second.rules(), node.reached(own)) == ("", FAR)
+
+
+def test_the_rules_for_older_kernels_hold_too(node: GuardedRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    genuine = rules.ruleset
+    monkeypatch.setattr(
+        rules, "ruleset", lambda *a, **named: genuine(*a, **named).replace("with icmpx", "with nonsense")
+    )
+    assert node.reached(node.serve(GUEST)) == FAR
+    assert "reject" not in node.rules()
+
+
+def test_the_proof_tells_a_firewall_from_silence_and_from_a_leak(
+    node: GuardedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with another_firewall(node, 'iifname != "lo" ct state new drop'):
+        assert node.firewall.prove() == Proof(True)
+        monkeypatch.setattr(table, "USUAL", OPEN)  # the table lets the test guest pass
+        assert node.firewall.prove().detail == "the packets of a test guest do not pass the node's rules"
+    assert node.firewall.prove().detail == "a test guest has reached this machine"
+    assert (node.left(), node.rules()) == ([], "")
+
+
+@pytest.mark.django_db
+def test_the_owner_hears_of_a_removed_table_and_guests_stop_only_if_it_cannot_be_loaded(
+    node: GuardedRig, settings: LazySettings
+) -> None:
+    settings.FIREWALL = True
+    row, watch = make_node(), FirewallWatch(node.docker)
+    app, own = node.serve(GUEST), node.serve(OPEN, deployment="own")
+
+    def told(text: str) -> bool:
+        watch.turn(row)
+        return NodeEvent.objects.filter(text__contains=text).exists()
+
+    watch.demand_proof(row)
+    node.place.nft(f"delete table {node.table}")
+    wait_for(lambda: told(TAMPERED), "the line on the timeline")
+    assert node.running(app) and standing_of(row).state is Standing.HOLDS
+    # Nobody else can change a table that a running program owns.
+    command = [*within(node.place.machine.inside.name), "nft", "-i"]
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, env={"PATH": PATH}
+    ) as owner:
+        assert owner.stdin
+        owner.stdin.write(f"delete table {node.table}; add table {node.table} {{ flags owner; }}\n".encode())
+        owner.stdin.flush()
+        wait_for(lambda: told("containers stopped because of this: 1"), "the stop")
+        ended = node.ended(app)
+        assert (ended.cause, ended.detail, node.running(own)) == (Cause.KILLED, STOPPED, True)
+        with pytest.raises(ExecutorError, match="the firewall of this node does not hold"):
+            watch.demand_proof(row)
+        with pytest.raises(ExecutorError, match="the firewall cannot be loaded: the kernel refuses"):
+            node.serve(GUEST)
+    watch.turn(row)
+    assert standing_of(row).state is Standing.HOLDS and node.reached(node.serve(GUEST)) == FAR
+
+
+def test_the_firewall_outlasts_restarts_of_engine_and_machine_and_a_flush_of_all_rules(
+    tmp_path: Path,
+) -> None:
+    with placed() as own:
+        machine, node = own.machine, GuardedRig(tmp_path, own)
+
+        def by_hand(execution_id: str) -> set[str]:
+            assert node.docker.inspect(execution_id).state is State.EXITED  # the engine restarts no guest
+            (container,) = machine.client.containers.list(
+                True, filters={"label": f"dms.execution={execution_id}"}
+            )
+            container.start()
+            return node.reached(execution_id)
+
+        app, unlatched = node.serve(GUEST), node.serve(OPEN, deployment="control")
+        node.docker.guard("control", GUEST)
+        machine.engine_restart()
+        assert by_hand(app) == by_hand(unlatched) == FAR
+        machine.reboot()
+        assert by_hand(app) == set() and not own.on_lan.arrivals
+        assert by_hand(unlatched) >= {
+            *FAR,
+            "router",
+            "private",
+        }  # only the latch holds before the site is back
+        assert node.reached(node.serve(GUEST, "next")) == node.reached(app) == node.reached(unlatched) == FAR
+        own.nft("flush ruleset")
+        wait_for(node.rules, "the table")
+        own.on_lan.arrivals.clear()
+        assert node.reached(app) <= FAR and not own.on_lan.arrivals

@@ -1,0 +1,1 @@
+"""The worker's care for the firewall of its node."""
