@@ -72,11 +72,11 @@ def _one_machine_reasons(ensemble: Ensemble, missing: Iterable[str], reasons: Se
     found = []
     for name in missing:
         if name in short and len(names := ensemble.nodes[name].allocations) > 1:
-            said = f"{_listed(names)} need one machine to find each other by name, and none has room for all"
+            said = f"{_listed(names)} need one machine as one ensemble node, and none has room for all"
             wait = f", or wait for room with {DMS} deploy --queue" if may_pass([name], reasons) else ""
             hint = (
-                f"ask for less, or add a larger machine{wait}; what does not call the rest by name can get a node "
-                "of its own, in a compose file with `x-dms: {node: NAME}`"
+                f"ask for less, or add a larger machine{wait}; or give allocations nodes of their own, "
+                "in a compose file with `x-dms: {spread: true}`"
             )
             reason = Reason(
                 "one_machine", said, f"{NODES}.{name}", needed="one machine", available="none", hint=hint

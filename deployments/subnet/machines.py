@@ -32,6 +32,7 @@ class Machine:
     needs: list[Need] = field(default_factory=list)
     ensemble_nodes: set[str] = field(default_factory=set)
     live: bool = False
+    resuming: bool = False  # an instance has ended, and somebody has asked to start it again
     begun: bool = False
     # Since then its newest instance has only held room.
     holds_since: datetime | None = None
@@ -46,7 +47,7 @@ class Machine:
             begun=self.begun,
             idle=not self.live,
             away=self.away,
-            waiting=self.holds_since is not None,
+            holding=self.holds_since is not None,
         )
 
 
@@ -69,7 +70,8 @@ def machines_of(deployment: Deployment) -> dict[str, Machine]:
         claimed.update(*(one.fixed for one in needs))
         machine.ensemble_nodes.add(row.ensemble_node)
         live = row.status not in ALLOCATION_TERMINAL
-        machine.live |= live or (row.desired == Desired.RUN and row.desired_attempt > row.attempt)
+        machine.live |= live
+        machine.resuming |= row.desired == Desired.RUN and row.desired_attempt > row.attempt
         machine.begun |= bool(row.execution_id) or (live and row.desired != Desired.HOLD)
         if live and row.desired == Desired.HOLD:
             machine.holds_since = row.created_at

@@ -70,9 +70,20 @@ class _Step:
         self.members = {one.id for one in self.before.members} if self.before else set()
         self.memory, self.reports = subnet.remembered, subnet.reported
         self.machines = {key: one for key, one in machines.items() if one.live or key in self.members}
+        woken = {key: at for key, at in self.memory.woken.items() if not self._overdue(at)}
+        for key, one in self.machines.items():
+            # A router outlasts the moment between two attempts. Another site gets none before it is told to start.
+            one.live |= one.resuming and key not in self.memory.idle
+            if one.live and key in self.memory.idle and one.holds_since is None:
+                woken[key] = now
+        idle = tuple(sorted(key for key, one in self.machines.items() if not one.live))
+        self.memory = self.memory.model_copy(update={"idle": idle, "woken": woken})
         self.lost = set(deployment.parts.exclude(lost_at=None).values_list("site", flat=True))
         self.home = deployment.orchestrator
         self.outside: dict[str, str] = {}
+
+    def _overdue(self, since: datetime) -> bool:
+        return self.now >= since + timedelta(seconds=NUMBERS.subnet_wait_s)
 
     def take(self) -> Followed:
         parties = self._parties()
@@ -84,17 +95,19 @@ class _Step:
         if not self.memory.helps and planning.needs_help(parties, self.reports, plan, memory, self.now):
             self.memory = self.memory.model_copy(update={"helps": True})
             return self.take()
+        lacking = planning.lacking(parties, self.reports, plan, memory, self.now)
+        if self.memory.woken and not lacking:
+            self.memory = self.memory.model_copy(update={"woken": {}})
+            return self.take()
         troubles = self.outside | planning.troubles_of(parties, self.reports, plan)
         memory = memory.model_copy(update={"outages": self._told(memory.outages, parties)})
-        awaited, memory = self._awaited(
-            planning.lacking(parties, self.reports, plan, memory, self.now), memory
-        )
+        awaited, memory = self._awaited(lacking, memory)
         routing = {one.id for one in parties if one.routes}
         self._store(plan, memory, troubles, routing)
         here = {key: one.node_id for key, one in self.machines.items() if not one.site}
         here[self.home.peer_id] = self.home.pk
         routers_set(self.deployment, plan, [here[key] for key in routing & here.keys()], self.now)
-        timed = bool(awaited) or any(not one.told for one in memory.outages)
+        timed = bool(awaited or memory.woken) or any(not one.told for one in memory.outages)
         return Followed(self._sites() if plan != self.before else frozenset(), awaited, timed)
 
     def _parties(self) -> list[Party]:
@@ -115,7 +128,7 @@ class _Step:
             left_out(candidates.values(), self.members, MEMBERS_MAX - len(self.joiners.clients))
         )
         found = {
-            key: replace(one.party, away=one.away or one.site in self.lost)
+            key: replace(one.party, away=one.away or one.site in self.lost, waking=key in self.memory.woken)
             for key, one in self.machines.items()
             if key not in self.outside
         }
@@ -210,7 +223,7 @@ class _Step:
     def _awaited(self, lacking: str, memory: Memory) -> tuple[str, Memory]:
         """Return what new instances still wait for. After some time they start without it."""
         times = [one.holds_since for one in self.machines.values() if one.holds_since]
-        if not lacking or memory.hurried == self.deployment.attempt:
+        if not lacking or not times or memory.hurried == self.deployment.attempt:
             return "", memory
         until = max(times) + timedelta(seconds=NUMBERS.subnet_wait_s)
         if self.deployment.running_at is None:  # the wait must leave time for the start

@@ -23,7 +23,7 @@ def plan_accept(deployment: Deployment, document: Mapping[str, Any] | None, now:
     """
     if document is None and not deployment.has_subnet:
         return
-    machines = {key: one for key, one in machines_of(deployment).items() if one.live}
+    machines = {key: one for key, one in machines_of(deployment).items() if one.live or one.resuming}
     plan, fault = None, ""
     if document is not None and machines:
         networks = networks_of(one.party for one in machines.values())

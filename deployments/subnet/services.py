@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Final
 from uuid import UUID
 
 from django.db import transaction
 
-from deployments.models import Deployment, Router, Subnet
+from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.recovery import START
+from deployments.models import Allocation, Deployment, Router, Subnet
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import REPORT, announce
 from deployments.subnet.rules.wire import Plan, Report
@@ -81,6 +83,25 @@ def routers_set(deployment: Deployment, plan: Plan | None, nodes: Collection[UUI
             values = {"plan": wanted, "changed_at": now}
             Router.objects.update_or_create(deployment=deployment, node_id=node_id, defaults=values)
         wake(JOIN, deployment.pk, queue=node_queue(node_id))
+        if _anybody_waits(had.get(node_id)) and not _anybody_waits(wanted):
+            pending = deployment.instances.filter(node=node_id, status=Allocation.Status.PENDING)
+            for key in pending.exclude(execution_id="").values_list("pk", flat=True):
+                wake(START, key, queue=node_queue(node_id))
+
+
+def _anybody_waits(plan: Mapping[str, Any] | None) -> bool:
+    return plan is not None and any(one.get("waits") for one in plan["members"])
+
+
+def links_awaited(allocation: Allocation, now: datetime) -> str:
+    """Return what the start of an instance waits for, or "". An orchestrator that has gone does not hold it up."""
+    if not allocation.deployment.has_subnet:
+        return ""
+    lately = now - timedelta(seconds=NUMBERS.subnet_wait_s)
+    rows = Router.objects.filter(deployment=allocation.deployment_id, node=allocation.node_id)
+    router = rows.filter(changed_at__gt=lately).first()
+    member = router.planned.member(allocation.node.peer_id) if router else None
+    return "the private network is up" if member and member.waits else ""
 
 
 def mark(deployment: Deployment, *, has_subnet: bool) -> None:

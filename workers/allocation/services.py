@@ -48,6 +48,7 @@ from deployments.rules.events import EventKind
 from deployments.secret.services import covers_of
 from deployments.services.stop import ADVANCE
 from deployments.services.timeline import record
+from deployments.subnet.services import links_awaited
 from deployments.tracing import following
 from deployments.volume.services import writer_ending
 from deployments.volume.unnamed import VolumeBusy, note_unused
@@ -125,6 +126,9 @@ def _start_claimed(allocation: Allocation) -> None:
     if other := writer_ending(allocation) or copy_awaited(allocation):
         # A database must not open files that the one before still writes while it shuts down. The sweep tries again.
         let_go(allocation, progress=f"waits until {other}")
+        return
+    if links := links_awaited(allocation, timezone.now()):
+        let_go(allocation, progress=f"waits until {links}")
         return
     execution = _tried(allocation, partial(_start, allocation), allocation_ended)
     if execution is None:

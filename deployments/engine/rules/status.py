@@ -96,7 +96,8 @@ def _placing(facts: Facts) -> Standing | None:
     if facts.status is Status.PROVISIONING or not (won or held or unsure):
         return Standing(Status.PREPARING, facts.reason or "asking for bids again")
     machines = {one.name for one in won} or {one.machine.name for one in facts.live}
-    return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", "", ())
+    waits = facts.unlinked and f"waiting for the private network: {facts.unlinked}"
+    return Standing(Status.COMMITTING, f"committing on {', '.join(sorted(machines))}", waits, ())
 
 
 def _with_standbys(facts: Facts, now: datetime) -> Standing:
@@ -123,6 +124,8 @@ def _placed(facts: Facts, now: datetime) -> Standing:
             reason = (
                 f"waiting for the end of the former {leaving}" if leaving and not facts.launching else None
             )
+            if facts.status is Status.COMMITTING:
+                reason = reason or ""
             return Standing(status, "starting again" if again else "provisioning", reason)
         if facts.launching and restless:
             return Standing(Status.PROVISIONING, "provisioning", trouble, started=True)

@@ -7,6 +7,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from ipaddress import IPv4Address, IPv4Network
 
+from pydantic import Field
+
 from deployments.ensemble.members.networks import USUAL, Network
 from deployments.subnet.rules.wire import Name, Report, Value
 
@@ -36,7 +38,8 @@ class Party:
     begun: bool = False  # it may have made its networks already
     idle: bool = False  # its instances have ended: it keeps its addresses, and has no router
     away: bool = False  # its node or its site is lost
-    waiting: bool = False  # it has instances that only hold room
+    holding: bool = False  # it has instances that only hold room
+    waking: bool = False  # it was idle, and its links are not up yet
     host: bool = False
     # Only a client has these two.
     public_key: str | None = None
@@ -75,3 +78,6 @@ class Memory(Value):
     helps: bool = False
     # The last bidding round whose instances have started without the whole network.
     hurried: int = 0
+    # The members without a router, and those that have just got one again, with the time.
+    idle: tuple[str, ...] = ()
+    woken: dict[str, datetime] = Field(default_factory=dict)

@@ -94,6 +94,7 @@ def _member(party: Party, shares: Shares, reports: Reports, ways: Ways) -> Membe
         endpoints=ways.endpoints_of(party.id) if report else (),
         via=party.via,
         host=party.host,
+        waits=party.waking,
     )
 
 
@@ -120,11 +121,11 @@ def troubles_of(parties: Sequence[Party], reports: Reports, plan: Plan) -> dict[
 
 
 def lacking(parties: Sequence[Party], reports: Reports, plan: Plan, memory: Memory, now: datetime) -> str:
-    """Return what the instances that hold room have to wait for; "" if waiting gains them nothing."""
+    """Return what instances that are about to start have to wait for; "" if waiting gains them nothing."""
     troubled, ways = troubles_of(parties, reports, plan), Ways(parties, reports)
     able = [one for one in parties if one.routes and not one.away and one.id not in troubled]
     hopeless = {(one.left, one.right) for one in memory.outages if one.lasts(NUMBERS.subnet_wait_s, now)}
-    for party in (one for one in able if one.waiting):
+    for party in (one for one in able if one.holding or one.waking):
         others = [one for one in able if one is not party]
         others = [one for one in others if tuple(sorted((party.id, one.id))) not in hopeless]
         for one in (*others, party):

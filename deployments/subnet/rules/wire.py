@@ -84,6 +84,8 @@ class Member(Value):
     via: MemberId | None = None
     # The machine itself reaches the others, under the address of its router. They do not reach it.
     host: bool = False
+    # Its instances start again after an end, and wait on their node until its links are up.
+    waits: bool = False
 
 
 class Relay(Value):

@@ -21,7 +21,7 @@ from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
 from deployments.subnet.rules.shares import addresses_in
 from deployments.subnet.rules.wire import Holding, Name, Plan, Report, Segment
-from deployments.subnet.services import reported
+from deployments.subnet.services import links_awaited, reported
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
@@ -76,7 +76,12 @@ def outages_last(seconds: float) -> None:
 def test_nothing_starts_before_the_links_are_up(nodes: Nodes, machines: Machines) -> None:
     deployment = submitted(nodes)
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
-    assert machines.settle(deployment).status == states.COMMITTING
+    deployment = machines.settle(deployment)
+    assert deployment.status == states.COMMITTING
+    assert (
+        deployment.reason.startswith("waiting for the private network: ")
+        and "has no way to" in deployment.reason
+    )
     assert not Allocation.objects.exclude(execution_id="").exists()
     machines.cut.clear()
     deployment = machines.settle(deployment)
@@ -92,6 +97,7 @@ def test_the_wait_for_routers_ends_with_a_line_on_the_timeline(nodes: Nodes) -> 
     assert under_way(nodes[0], timezone.now()) == [deployment.pk]
     Allocation.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.subnet_wait_s))
     assert deployment_advance(deployment.pk) == states.PROVISIONING
+    assert Deployment.objects.get().reason == ""
     assert timeline(deployment).count("starting without the whole private network: the router on box") == 1
 
 
@@ -194,6 +200,32 @@ def test_no_key_outlasts_the_end_and_a_later_start_has_the_same_addresses(
     assert Router.objects.count() == 2
     assert machines.settle(deployment).status == states.RUNNING
     assert (plan().segments, plan().members, plan().names) == (before.segments, before.members, before.names)
+
+
+@pytest.mark.parametrize("relief", ["links", "the orchestrator's patience", "the node's patience"])
+def test_a_start_after_the_end_waits_on_its_node_for_a_time(
+    nodes: Nodes, machines: Machines, relief: str
+) -> None:
+    def waiting() -> set[str]:
+        return {links_awaited(row, timezone.now()) for row in Allocation.objects.all()}
+
+    deployment = machines.settle(submitted(nodes))
+    assert waiting() == {""}
+    stop_ask(deployment, "enough")
+    deployment_start(machines.settle(deployment).pk, actor="", name="alice", now=timezone.now())
+    machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
+    machines.settle(deployment, start=False)
+    assert waiting() == {"the private network is up"}
+    long_ago = timezone.now() - timedelta(seconds=NUMBERS.subnet_wait_s)
+    if relief == "links":
+        machines.cut.clear()
+    elif relief == "the node's patience":
+        Router.objects.update(changed_at=long_ago)
+    else:
+        memory = Subnet.objects.get().memory
+        Subnet.objects.update(memory=memory | {"woken": dict.fromkeys(memory["woken"], long_ago.isoformat())})
+    machines.settle(deployment, start=False)
+    assert waiting() == {""}
 
 
 def test_the_timeline_says_since_when_there_is_no_way_and_when_there_is_one_again(
