@@ -51,6 +51,7 @@ from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
+from deployments.subnet import admin as _subnet  # noqa: F401
 from deployments.transfer import admin as _transfer  # noqa: F401
 from deployments.views import (
     DELETE,

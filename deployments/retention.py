@@ -129,6 +129,14 @@ RULES: list[Rule] = [
     ),
     Swept(model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget),
     Follows(
+        model="deployments.Subnet", why="at most one for each deployment", parent="deployments.Deployment"
+    ),
+    Follows(
+        model="deployments.Router",
+        why="one for each node in a private network, until the deployment ends",
+        parent="deployments.Deployment",
+    ),
+    Follows(
         model="deployments.SubnetClient",
         why="one for each connected computer, while its person may use the deployment",
         parent="deployments.Deployment",

@@ -11,6 +11,7 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from django.db import transaction
+from django.db.models import Q
 
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import demand_room
@@ -200,8 +201,9 @@ def warnings_before(owner: Identity, given: Given) -> tuple[Problem, ...]:
 
 
 def _all_connect() -> bool:
-    """Return whether all machines that have bid so far, and all sites, can share a private network."""
-    engines = Node.known.filter(lost_at=None, left_at=None).values_list("router_engine", flat=True)
+    """Return whether all machines can share a private network, as far as is known before their bids."""
+    nodes = Node.known.filter(Q(site="") | ~Q(router_engine=""), lost_at=None, left_at=None)
+    engines = nodes.values_list("router_engine", flat=True)
     peers = Peer.objects.filter(blocked_at=None).only("version")
     return can_connect(list(engines)) and all(peer.reaches(PARTS_SINCE) for peer in peers)
 

@@ -19,6 +19,7 @@ from deployments.nodes.services.loss import node_beat
 from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
+from deployments.submit import read_given, warnings_before
 from deployments.subnet.rules.shares import addresses_in
 from deployments.subnet.rules.wire import Holding, Name, Plan, Report, Segment
 from deployments.subnet.services import links_awaited, reported
@@ -115,6 +116,13 @@ def test_machines_that_cannot_route_start_at_once_with_the_warning(nodes: Nodes,
     deployment.refresh_from_db()
     assert "names do not reach across" in warnings_of(deployment)[0].message
     assert not Router.objects.exists() and not Subnet.objects.exists()
+
+
+@pytest.mark.parametrize(("engine", "warnings"), [("its own", 0), ("", 1)])
+def test_a_submission_warns_only_if_a_machine_cannot_route(nodes: Nodes, engine: str, warnings: int) -> None:
+    Node.objects.filter(pk=nodes[2].pk).update(router_engine=engine)
+    tree, owner = spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}), world.make_owner()
+    assert len(warnings_before(owner, read_given(tree))) == warnings
 
 
 def test_a_third_machine_that_cannot_route_leaves_the_others_connected(

@@ -1,0 +1,26 @@
+"""The admin pages of private networks and their routers."""
+
+from __future__ import annotations
+
+from django.contrib import admin
+
+from capabilities.admin import ReadOnlyAdmin
+from deployments.models import Router, Subnet
+
+
+@admin.register(Subnet)
+class SubnetAdmin(ReadOnlyAdmin):
+    """The private networks of this site's deployments, with their plans."""
+
+    list_display = ["deployment", "troubles"]
+    list_select_related = ["deployment"]
+    search_fields = ["deployment__id"]
+
+
+@admin.register(Router)
+class RouterAdmin(ReadOnlyAdmin):
+    """The nodes of this site as members of private networks."""
+
+    list_display = ["deployment", "node", "changed_at"]
+    list_select_related = ["deployment", "node"]
+    search_fields = ["deployment__id"]
