@@ -15,7 +15,7 @@ from deployments.firewall.rules import machine_address, told_openings, told_port
 from deployments.models import Allocation, Deployment
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.version.selectors import readable
-from node.firewall.addresses import is_local, resolved
+from node.firewall.addresses import is_local, resolved, routers
 from node.firewall.rules.egress import Egress, Opening, Reach
 from node.firewall.rules.policy import Rule, egress_for
 from node.firewall.selectors import rules_of, standing_of, subject_of
@@ -107,8 +107,9 @@ class _Reaches:
     @cached_property
     def _pooled(self) -> dict[str, IPv4Address]:
         """The addresses from which other sites have answered, by themselves and by the names that were dialled."""
-        # A guest could answer for its site from a port that it has published here.
-        own = {address for listed in self._own.values() for address in listed}
+        # A guest could answer for its site from a port that it has published here, and a connection that it opens
+        # to this site's public address seems to come from the router.
+        own = {address for listed in self._own.values() for address in listed} | routers()
         peers = Peer.objects.filter(blocked_at=None).exclude(did__in=site_context().ended)
         found: dict[str, IPv4Address] = {}
         for host, source in peers.exclude(answered_from="").values_list("answered_as", "answered_from"):

@@ -19,7 +19,7 @@ from deployments.translate import members
 from deployments.translate.assemble import Assembly, assemble
 from deployments.translate.build import share_builds
 from deployments.translate.emit import header, least_bytes, lines
-from deployments.translate.grouping import places_of, read_spread
+from deployments.translate.grouping import places_of, read_whole
 from deployments.translate.network.container_names import add_container_names
 from deployments.translate.network.joined import Networks, join_networks
 from deployments.translate.notes import (
@@ -138,8 +138,8 @@ def _translated(
     sources = Sources(notes, plain, own_prefix(model.name.written, plain))
     sources.read(top)
     carried.read(top, variables)
-    spread = read_spread(top)
-    services = _services(top, sources, carried, contents, variables, profiles, spread=spread)
+    whole = read_whole(top)
+    services = _services(top, sources, carried, contents, variables, profiles, spread=whole.spread)
     top.rest(known=members.ROOT)
     for section in ("volumes", "networks", "configs", "secrets"):
         if (node := top.take(section)) is not None:
@@ -150,8 +150,10 @@ def _translated(
     made = assemble(services, sources.project, notes, (numbers.port_own_from, numbers.port_range_to))
     if notes.errors:
         return _refused(notes, notes.errors)
-    if spread:
+    if whole.spread:
         made.tree["spread_evenly"] = True
+    if whole.egress:
+        made.tree["egress"] = whole.egress
     if sources.external:
         made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
     return _proved(made, notes)

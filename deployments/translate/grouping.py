@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Final
 
-from deployments.ensemble.model import SHARED_NETWORK
+from deployments.ensemble.model import EGRESS, NO_EGRESS, SHARED_NETWORK
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping as Map
@@ -36,17 +36,28 @@ class Place:
     group: bool = False
 
 
-def read_spread(top: Part) -> bool:
-    """Return whether the whole project is spread over machines."""
+@dataclass(frozen=True, slots=True)
+class Whole:
+    """The `x-dms` of a project: whether it is spread over machines, and its ensemble's `egress`."""
+
+    spread: bool = False
+    egress: str = ""
+
+
+def read_whole(top: Part) -> Whole:
+    """Return what a project says about all its services."""
     own = top.part(OWN)
     if own is None:
-        return False
-    spread = _switch(own, "spread")
+        return Whole()
+    found = Whole(_switch(own, "spread"), own.text(EGRESS))
+    if found.egress not in ("", NO_EGRESS):
+        said = f"{found.egress[:40]!r} is no egress"
+        own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), said, f"write {NO_EGRESS}, or leave it out")
     for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
         own.take(key)
         own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")
-    own.rest(known=_OF_SERVICE)
-    return spread
+    own.rest(known=_OF_SERVICE | {EGRESS})
+    return found
 
 
 def read_place(service: Part) -> Place:
@@ -58,6 +69,9 @@ def read_place(service: Part) -> Place:
     if name and not NODE_NAME.fullmatch(name):
         hint = "1 to 63 letters, digits, and inner - and _"
         own.notes.refuse(own.at("node"), own.mark("node"), f"{name[:60]!r} is no name of a node", hint)
+    if own.take(EGRESS) is not None:
+        hint = f"move it to the `{OWN}` at the top, or put the service into an internal network"
+        own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), f"only the whole project has `{EGRESS}`", hint)
     wishes = {"peer": own.text("peer"), "location": _location(own)}
     given = {key: value for key, value in wishes.items() if value}
     found = Place(name, given, _switch(own, "spread"), _switch(own, "group"))

@@ -1,20 +1,31 @@
-"""Asks this machine about addresses: which ones it has, and which ones a name of its own site means."""
+"""Asks this machine about addresses: its own, those of its routers, and those that a name of its own site means."""
 
 from __future__ import annotations
 
 import socket
 from ipaddress import IPv4Address, ip_address
+from pathlib import Path
 from typing import Final
 
 import psutil
 from django.core.cache import cache
 
 KEPT_S: Final = 300
+ROUTES: Final = Path("/proc/thread-self/net/route")
 
 
 def is_local(address: IPv4Address) -> bool:
     """Say whether an interface of this machine has the address."""
     return any(one.address == str(address) for listed in psutil.net_if_addrs().values() for one in listed)
+
+
+def routers() -> set[IPv4Address]:
+    """Return the gateways in this machine's table of routes."""
+    try:
+        lines = ROUTES.read_text().splitlines()[1:]
+    except OSError:
+        return set()
+    return {IPv4Address(socket.ntohl(number)) for line in lines if (number := int(line.split()[2], 16))}
 
 
 def resolved(host: str) -> list[str]:

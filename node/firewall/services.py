@@ -97,9 +97,8 @@ def rule_change(
             row.save()
         else:
             row.delete()
-        allowed = ", ".join(row.allowed) or "no address"
-        said = f"firewall for {name_of(subject)}: reach {row.reach or 'as usual'}, {allowed} allowed"
-        _changed(node, said, by)
+        # Everybody reads the timeline, so only the audit log has the addresses.
+        _changed(node, f"{by} has changed the firewall rule for {name_of(subject)}", by)
 
 
 def name_of(subject: str) -> str:

@@ -20,7 +20,7 @@ from node.pages.requests import demand, invoke, refusals_told, response_of
 from node.peers.selectors.names import SiteNames
 from node.selectors import nodes_visible_to
 
-TITLES = {GUESTS: "All other sites", OWN: "The people of this site"}
+TITLES = {GUESTS: "All guests", OWN: "The people of this site"}
 
 
 @require_http_methods(["GET", "HEAD", "POST"])
@@ -36,7 +36,9 @@ def node_firewall(request: HttpRequest, pk: str) -> HttpResponse:
     shown = response_of(request, STATUS, {}, node=node)
     assert isinstance(shown, FirewallResponse)
     may_set, names = invocation.may(identity, SET), SiteNames()
-    sites = Peer.objects.values_list("did", flat=True) if may_set else ()
+    # A site that has left may still have a rule.
+    known = Peer.objects.values_list("did", flat=True) if may_set else ()
+    sites = dict.fromkeys((*known, *(one.subject for one in shown.rules if one.subject not in TITLES)))
     context = {
         "node": node,
         "shown": shown,

@@ -18,6 +18,7 @@ from django.views.decorators.http import require_http_methods, require_POST, req
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from node.actors import invocation
+from node.firewall.selectors import new_guests
 from node.machine.selectors import WINDOWS
 from node.models import Outgoing, Peer, PeerEvent
 from node.pages.requests import done_told, invoke, refusals_told
@@ -63,6 +64,7 @@ def _page(request: HttpRequest, status: int = 200, **more: Any) -> HttpResponse:
         "note": request.GET.get("note", "")[:100],
         "node": local_node(),
         "choices": CHOICES,
+        "guests": new_guests(),
         "sees": invocation.may(identity, SEES_PEERS),
         "network": listed.seen.network,
         "invitations": list(invitations_visible_to(identity)[:20]),
@@ -113,7 +115,7 @@ def peer_join(request: HttpRequest) -> HttpResponse:
             return redirect("peers")
     except Refusal as refusal:
         return _page(request, refusal.status, join_refusal=refusal, link=link)
-    return render(request, "node/join.html", {"shown": shown, "link": link})
+    return render(request, "node/join.html", {"shown": shown, "link": link, "guests": new_guests()})
 
 
 @login_required

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import functools
 import json
+import sqlite3
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -67,6 +69,22 @@ def test_each_lists_the_others_alive_though_it_was_told_of_one(bed):
         wait_for(functools.partial(in_dht, site, peers), timeout_s=30, what="the DHT to know everybody")
         score = site.json("peers", "score")["Score"]
         assert {one["Meaning"] for one in score.values()} == {"it takes part"}
+
+
+def test_an_answer_knows_the_address_from_which_it_came(bed):
+    """The firewall opens a deployment's ports on other sites only at such addresses."""
+    one, two, _ = bed.sites
+    wanted = [(one.address,), (two.address,)]
+
+    def sources():
+        found = []
+        for site, other in ((two, one), (one, two)):
+            site.cli("peers", "ping", other.did)
+            with closing(sqlite3.connect(f"file:{site.home}/db/dms.sqlite3?mode=ro", uri=True)) as rows:
+                found += rows.execute("SELECT answered_from FROM node_peer WHERE did = ?", [other.did])
+        return found
+
+    assert sources() == wanted
 
 
 def test_they_answer_each_other_and_run_work_for_each_other(bed, tmp_path: Path):

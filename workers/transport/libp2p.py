@@ -13,6 +13,7 @@ from capabilities.key.rules.did import did_of
 from capabilities.key.rules.keys import PublicKey
 from node.actors.rules.handle import Handle
 from node.peers.rules.addresses import PIN_MARK
+from node.peers.rules.delivery import Carried
 from node.peers.rules.multiaddr import multiaddr_check, peer_of
 from workers.p2p.control import Control
 
@@ -32,7 +33,8 @@ class Libp2p:
             "timeout_s": timeout_s,
             "connect_s": connect_s,
         }
-        return self.control.ask(question, envelope, timeout_s=timeout_s)[1]
+        head, answer = self.control.ask(question, envelope, timeout_s=timeout_s)
+        return Carried.of(answer, source, source) if (source := head.get("source")) else answer
 
     def handle(self, address: str, timeout_s: float) -> bytes:
         """Connect, and return the handle that follows from the peer id: the peer has proved that it has this key."""

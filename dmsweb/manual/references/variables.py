@@ -85,7 +85,11 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_GUEST_REGISTRIES",
             "[private registries](container-engines.md#images-and-registries) for other sites",
         ),
-        V("DMS_FIREWALL", "`off`: the node has no firewall, and guests reach what the machine reaches", "on"),
+        V(
+            "DMS_FIREWALL",
+            "`off`: the node has no [firewall](firewall.md), and guests reach what the machine reaches",
+            "on",
+        ),
         V("DMS_DOWNLOAD_HOSTS", "private hosts for [downloads](files.md#from-the-web), separated by commas"),
         V(
             "DMS_PRIVATE_SUBNETS",

@@ -127,6 +127,24 @@ def test_the_pages_of_the_machine_tell_of_uncovered_guests(people):
     assert f'href="/deployments/{"ab" * 32}/"' in alice.get(f"/nodes/{people.node.pk}/firewall/").text
 
 
+def test_the_page_for_inviting_says_what_guests_really_reach(people, settings):
+    def said():
+        return (
+            people.client("alice").get("/peers/").text.partition('id="guests-reach">')[2].partition("</p>")[0]
+        )
+
+    assert "reach the internet and their own deployment. A firewall keeps them from your machines" in said()
+    ask(people, SET, Reach="nothing", Allow=["10.0.0.5"])
+    assert "reach their own deployment, and the addresses that you allow" in said()
+    record(people.node, BROKEN)
+    ask(people, ACCEPT, GuestsReachEverything=True)
+    assert f"can reach {people.node.name} and the network around it" in said()
+    ask(people, ACCEPT, GuestsReachEverything=False)
+    settings.FIREWALL = False
+    record(people.node, BROKEN)
+    assert "no firewall guards them" in said()
+
+
 def test_the_commands_change_the_rules_and_accept_only_in_so_many_words(people, monkeypatch, capsys):
     monkeypatch.setattr(Session, "call", lambda _, path, payload: ask(people, path, **payload))
     record(people.node, BROKEN)

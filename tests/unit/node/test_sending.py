@@ -12,7 +12,7 @@ from capabilities.key.rules.keys import PrivateKey
 from capabilities.rules.refusal import Refusal
 from node.models import Peer, PeerEvent
 from node.peers.rules.addresses import AddressRecord, pinned
-from node.peers.rules.delivery import RefusedThere, Unreachable
+from node.peers.rules.delivery import Carried, RefusedThere, Unreachable
 from node.peers.services import sending
 from node.peers.services.peers import peer_learn
 from tests.support.tls_proxy import tls_proxy
@@ -267,6 +267,26 @@ def test_a_certificate_counts_when_its_authority_does(tmp_path, monkeypatch):
         assert Https().carry(b"{}", address, "invoke", PATIENCE_S, PATIENCE_S) == b"{}"
         assert failure(f"https://127.0.0.1:{proxy.port}").step == "tls"
     served.close()
+
+
+def test_an_answer_knows_the_address_from_which_it_came():
+    served = Served(http("200 OK", b"{}"))
+    try:
+        answer = Https().carry(b"{}", f"http://localhost:{served.port}", "invoke", PATIENCE_S, PATIENCE_S)
+    finally:
+        served.close()
+    assert (answer.host, answer.source) == ("localhost", "127.0.0.1")
+
+
+def test_only_the_sites_own_signed_answer_shows_where_it_is(there, monkeypatch):
+    peer, signed = known(there), there.carry
+    monkeypatch.setattr(there, "carry", lambda *given: Carried.of(Other().carry(*given), "nas", "10.0.0.9"))
+    with pytest.raises(Unreachable, match="somebody else answers"):
+        sending.ask(sending.of_peer(peer), "/test/x", {})
+    assert Peer.objects.get().answered_from == ""
+    monkeypatch.setattr(there, "carry", lambda *given: Carried.of(signed(*given), "Lab.example", "10.0.0.5"))
+    sending.ask(sending.of_peer(peer), "/test/x", {})
+    assert list(Peer.objects.values_list("answered_as", "answered_from")) == [("lab.example", "10.0.0.5")]
 
 
 def test_an_unsigned_no_is_told_as_such():

@@ -50,7 +50,8 @@ class Loop:
         """Answer a question of another process of the site."""
         ask = head.get("ask")
         if ask == "carry":
-            return {}, await self._carry(head, body)
+            answer = await self._carry(head, body)
+            return {"source": self.links.source(peer_of(str(head["address"]).strip().rstrip("/")))}, answer
         if ask == "connect":
             address = multiaddr_check(str(head["address"]), peer=True)
             timeout_s = float(head["timeout_s"])

@@ -119,3 +119,19 @@ def test_any_spread_project_keeps_each_volume_on_one_node_in_any_order(seed: int
     assert [{name: set(held) for name, held in one.items()} for one in found[1:]] == [
         {name: set(held) for name, held in found[0].items()}
     ]
+
+
+def test_a_project_can_ask_for_no_way_out() -> None:
+    assert ensemble("x-dms: {egress: none}\nservices: {web: {image: a}}").sealed
+    assert not ensemble("services: {web: {image: a}}").sealed
+
+
+@pytest.mark.parametrize(
+    ("text", "path"),
+    [
+        ("x-dms: {egress: false}\nservices: {web: {image: a}}", "x-dms.egress"),
+        ("services: {web: {image: a, x-dms: {egress: none}}}", "services.web.x-dms.egress"),
+    ],
+)
+def test_a_wish_for_no_way_out_is_refused_rather_than_ignored(text: str, path: str) -> None:
+    assert [error.path for error in translate(text, project="shop", environ={}).errors] == [path]

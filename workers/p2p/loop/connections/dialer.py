@@ -6,6 +6,7 @@ itself, it waits a quarter of a second even if the first one answers. So this mo
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import logging
 from collections.abc import Callable, Sequence
@@ -89,6 +90,16 @@ class Dialer:
             except FAULTS:
                 continue
         return list(dict.fromkeys(found))
+
+    def source(self, peer_id: str) -> str:
+        """Return the IP address at the other end of a socket to the peer; empty if only a relay connects the two."""
+        for one in self.connections(peer_id):
+            with contextlib.suppress(*FAULTS):
+                # The addresses of a connection may be those that the peer has announced; its socket does not lie.
+                relayed = any(relay_of(str(address)) for address in one.get_transport_addresses())
+                if not relayed and (remote := one.muxed_conn.get_remote_address()):
+                    return str(remote[0])
+        return ""
 
     def direct(self, peer_id: str) -> bool:
         """Say whether the peer is connected without a relay."""

@@ -1,0 +1,138 @@
+"""The owner's rules and an ensemble's wish, on two real sites with local networks that lead nowhere."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.integration.test_across import WEB, deploy, peer_of, shut, written
+from tests.support.namespaces import Namespace
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, BedSite, made
+
+pytestmark = [pytest.mark.long, pytest.mark.xdist_group("firewall-rules"), pytest.mark.timeout(900)]
+# In the range of public ports, so that only its address keeps a guest's variable from opening it.
+PORT = 20099
+ROUTER = "192.168.102.1"
+PRINTER, INTERNET = f"{ROUTER}:{PORT}", f"198.51.100.1:{PORT}"
+STATUS = "/dms/firewall/status"
+# Another firewall of the machine, which keeps it from the listener of the proof.
+IN_THE_WAY = """table inet other { chain input {
+type filter hook input priority 0; iif lo ip daddr != 127.0.0.0/8 tcp dport 61000-65535 reject with tcp reset
+}
+}
+"""
+
+
+@pytest.fixture(scope="module")
+def bed() -> Iterator[Bed]:
+    with (
+        made("--nodes", "2", "--lans") as found,
+        Namespace(f"{found.sites[1].netns}-lan").serving("printer", PORT),
+        Namespace(found.plan.hub).serving("internet", PORT),
+    ):
+        yield found
+
+
+def on(*places: tuple[str, BedSite], variables: tuple[str, ...] = (), **root: Any) -> dict[str, Any]:
+    """Return an ensemble with a web server and its public port on each of these sites."""
+    web = WEB | {"execution": WEB["execution"] | {"environment": list(variables)}}
+    nodes = {
+        f"at-{name}": {
+            "allocations": [name],
+            "peer": peer_of(site),
+            "ports": [{"public": 0, "private": 80, "allocation": name}],
+        }
+        for name, site in places
+    }
+    return {"version": "V1", "allocations": {name: web for name, _ in places}, "nodes": nodes, **root}
+
+
+def reaches(site: BedSite, key: str, target: str, allocation: str = "web") -> bool:
+    """Say whether a container gets a page from an address, which may name its variables."""
+    script = f"timeout 3 wget -q -O /dev/null http://{target}/ && echo yes || echo no"
+    said = site.cli("exec", key, allocation, "--", "sh", "-c", script).stdout.split()[-1]
+    return {"yes": True, "no": False}[said]
+
+
+def becomes(site: BedSite, key: str, wanted: dict[str, bool], allocation: str = "web") -> None:
+    def seen() -> bool:
+        return {target: reaches(site, key, target, allocation) for target in wanted} == wanted
+
+    wait_for(seen, timeout_s=60, what=str(wanted))
+
+
+def doctor(site: BedSite) -> str:
+    checks = json.loads(site.cli("doctor", "--json", check=False).stdout)["checks"]
+    return next(str(one["detail"]) for one in checks if one["name"] == "firewall")
+
+
+def firewall_becomes(site: BedSite, **wanted: Any) -> None:
+    wait_for(lambda: wanted.items() <= site.ask(STATUS).items(), timeout_s=120, what=str(wanted))
+
+
+def test_a_guest_that_began_without_the_firewall_is_named_until_it_starts_again(
+    bed: Bed, tmp_path: Path
+) -> None:
+    guest, host = bed.sites
+    host.cli("firewall", "reach", "everything", "--for", guest.name)
+    key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
+    host.cli("firewall", "reach", "usual", "--for", guest.name)
+    firewall_becomes(host, State="holds", Uncovered=[key])
+    assert doctor(host) == f"it does not cover {key[:8]}"
+    assert reaches(guest, key, PRINTER)
+    guest.cli("stop", key, "--wait")
+    guest.cli("start", key, "--wait")
+    assert [reaches(guest, key, INTERNET), reaches(guest, key, PRINTER)] == [True, False]
+    firewall_becomes(host, Uncovered=[])
+    shut(guest, key)
+
+
+def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Bed, tmp_path: Path) -> None:
+    guest, host = bed.sites
+    other = deploy(host, written(tmp_path, on(("web", host), metadata={"name": "other"})))
+    port = host.json("show", other["id"])["allocations"][0]["ports"][0]["public"]
+    theirs = f"{host.address}:{port}"
+    forged = (f"DMS_OTHER_HOST={host.address}", f"DMS_OTHER_PORT_80={port}")
+    forged += (f"DMS_NAS_HOST={ROUTER}", f"DMS_NAS_PORT_80={PORT}")
+    key = deploy(guest, written(tmp_path, on(("web", host), ("db", guest), variables=forged)))["id"]
+    becomes(host, other["id"], {theirs: True, PRINTER: True})
+    becomes(guest, key, {"$DMS_DB_HOST:$DMS_DB_PORT_80": True, "$DMS_WEB_HOST:$DMS_WEB_PORT_80": True})
+    assert [reaches(guest, key, theirs), reaches(guest, key, PRINTER)] == [False, False]
+    shut(guest, key)
+    shut(host, other["id"])
+
+
+def test_an_update_of_an_own_deployment_closes_the_way_out_and_opens_it(bed: Bed, tmp_path: Path) -> None:
+    host, named = bed.sites[1], {"name": "closing"}
+    key = deploy(host, written(tmp_path, on(("web", host), metadata=named)))["id"]
+    assert reaches(host, key, INTERNET)
+    host.cli("apply", "-f", written(tmp_path, on(("web", host), metadata=named, egress="none")), "--wait")
+    assert [reaches(host, key, INTERNET), reaches(host, key, PRINTER)] == [False, False]
+    host.cli("apply", "-f", written(tmp_path, on(("web", host), metadata=named)), "--wait")
+    becomes(host, key, {INTERNET: True, PRINTER: True})
+    shut(host, key)
+
+
+def test_a_node_whose_proof_fails_declines_guests_until_its_owner_accepts_that(
+    bed: Bed, tmp_path: Path
+) -> None:
+    guest, host = bed.sites
+    machine, file = Namespace(host.netns), written(tmp_path, on(("web", host)))
+    machine.run("nft", "-f", "-", stdin=IN_THE_WAY)
+    bed.cli("kill", host.name)
+    bed.cli("start", host.name)
+    firewall_becomes(host, State="fails")
+    assert "does not answer the machine itself" in doctor(host)
+    assert "firewall of this node does not hold" in str(deploy(guest, file, ok=False)["reasons"])
+    host.cli("firewall", "accept", "--guests-reach-everything")
+    key = deploy(guest, file)["id"]
+    assert reaches(guest, key, PRINTER)
+    machine.run("nft", "delete", "table", "inet", "other")
+    firewall_becomes(host, State="holds", Uncovered=[key])
+    shut(guest, key)
+    assert not reaches(guest, deploy(guest, file)["id"], PRINTER)
