@@ -23,6 +23,7 @@ from node.machine.views import node_offboard, node_onboard
 from node.models import (
     Allowance,
     BenchmarkRun,
+    FirewallRule,
     ForeignContainer,
     Image,
     Invitation,
@@ -195,6 +196,14 @@ class AllowanceAdmin(ReadOnlyAdmin):
 
     list_display = ["allowance", "node", "person", "team", "given_by", "given_at"]
     list_select_related = ["node", "person", "team__organisation", "given_by"]
+
+
+@admin.register(FirewallRule)
+class FirewallRuleAdmin(ReadOnlyAdmin):
+    """Firewall rules of the nodes. Administrators change them on the page of a node's firewall."""
+
+    list_display = ["whom", "node", "reach", "allowed"]
+    list_select_related = ["node"]
 
 
 @admin.register(Onboarding)

@@ -25,6 +25,7 @@ RULES: list[Rule] = [
     Stays(model="node.SiteSettings", why="one for the site"),
     Stays(model="node.NetworkHost", why="one for the site"),
     Stays(model="node.PeriodicTask", why="one for each entry of the schedule; beat deletes the others"),
+    Stays(model="node.FirewallRule", why="one for each node and each site, until somebody withdraws it"),
     Stays(model="node.Allowance", why="one for each allowance and each holder, until somebody withdraws it"),
     Stays(
         model="node.Reservation",

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 
 from tests.integration.test_across import WEB, deploy, peer_of, shut, written
+from tests.integration.test_two_releases import LAST
 from tests.support.namespaces import Namespace
+from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
@@ -28,13 +33,20 @@ type filter hook input priority 0; iif lo ip daddr != 127.0.0.0/8 tcp dport 6100
 """
 
 
-@pytest.fixture(scope="module")
-def bed() -> Iterator[Bed]:
+@contextmanager
+def two_sites(*options: str) -> Iterator[Bed]:
     with (
-        made("--nodes", "2", "--lans") as found,
+        mock.patch.dict(os.environ, DMS_FIREWALL_RETRY_S="10"),
+        made("--nodes", "2", "--lans", *options) as found,
         Namespace(f"{found.sites[1].netns}-lan").serving("printer", PORT),
         Namespace(found.plan.hub).serving("internet", PORT),
     ):
+        yield found
+
+
+@pytest.fixture(scope="module")
+def bed() -> Iterator[Bed]:
+    with two_sites() as found:
         yield found
 
 
@@ -75,21 +87,19 @@ def firewall_becomes(site: BedSite, **wanted: Any) -> None:
     wait_for(lambda: wanted.items() <= site.ask(STATUS).items(), timeout_s=120, what=str(wanted))
 
 
-def test_a_guest_that_began_without_the_firewall_is_named_until_it_starts_again(
-    bed: Bed, tmp_path: Path
-) -> None:
-    guest, host = bed.sites
-    host.cli("firewall", "reach", "everything", "--for", guest.name)
-    key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
-    host.cli("firewall", "reach", "usual", "--for", guest.name)
-    firewall_becomes(host, State="holds", Uncovered=[key])
-    assert doctor(host) == f"it does not cover {key[:8]}"
-    assert reaches(guest, key, PRINTER)
-    guest.cli("stop", key, "--wait")
-    guest.cli("start", key, "--wait")
-    assert [reaches(guest, key, INTERNET), reaches(guest, key, PRINTER)] == [True, False]
-    firewall_becomes(host, Uncovered=[])
-    shut(guest, key)
+def test_a_guest_from_before_the_upgrade_goes_on_and_is_named_until_it_starts_again(tmp_path: Path) -> None:
+    source = Path(require("shared"), "released", LAST, "source.tar.gz")
+    with two_sites("--release", f"{source}:1") as older:
+        guest, host = older.sites
+        key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
+        older.upgrade(host)
+        firewall_becomes(host, State="holds", Uncovered=[key])
+        assert doctor(host) == f"it does not cover {key[:8]}"
+        assert reaches(guest, key, PRINTER)
+        guest.cli("stop", key, "--wait")
+        guest.cli("start", key, "--wait")
+        assert [reaches(guest, key, INTERNET), reaches(guest, key, PRINTER)] == [True, False]
+        firewall_becomes(host, Uncovered=[])
 
 
 def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Bed, tmp_path: Path) -> None:
@@ -133,6 +143,5 @@ def test_a_node_whose_proof_fails_declines_guests_until_its_owner_accepts_that(
     key = deploy(guest, file)["id"]
     assert reaches(guest, key, PRINTER)
     machine.run("nft", "delete", "table", "inet", "other")
-    firewall_becomes(host, State="holds", Uncovered=[key])
-    shut(guest, key)
-    assert not reaches(guest, deploy(guest, file)["id"], PRINTER)
+    firewall_becomes(host, State="holds")
+    becomes(guest, key, {INTERNET: True, PRINTER: False})

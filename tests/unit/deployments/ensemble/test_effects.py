@@ -29,7 +29,7 @@ ACTED_ON = {
     "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
-    "egress": ("deployments/firewall/selectors.py", "ensemble.sealed"),
+    "egress": ("deployments/firewall/selectors.py", "one.sealed"),
     "spread": ("deployments/placement/services/choice.py", "ensemble.spread"),
     "spread_evenly": ("deployments/ensemble/copies.py", "ensemble.spread_evenly"),
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
