@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 import socket
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 import pytest
 
 from deployments.subnet.rules.wire import Relay, Way
+from tests.support.plans import contradictory_plan
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of
 from tests.support.services import wait_for
 from tests.support.world import World, world
@@ -171,3 +173,28 @@ def test_a_third_member_relays_what_it_cannot_read(tmp_path):
         assert (b"HTTP" in seen, right.address.packed in seen) == (False, False)
         network.extra = {}
         network.linked(Way.NONE)
+
+
+def test_a_relayed_pair_goes_back_to_a_direct_way_that_has_healed(tmp_path):
+    with world("", "", "") as made, mesh(made.machines, tmp_path) as network:
+        first, second, third = network.sides
+        left, right = network.guest(first, "left"), network.guest(second, "right")
+        made.cut(first.machine, second.machine)
+        network.extra = {"relays": (Relay(left=first.id, right=second.id, by=third.id),)}
+        network.linked(Way.RELAYED)
+        made.heal()
+        network.linked(Way.DIRECT)
+        made.cut(first.machine, third.machine)
+        assert fetched(left.inside, right.address) == "right"
+
+
+def test_a_router_loads_plans_that_contradict_themselves(tmp_path):
+    subnets = {"": "10.216.4.0/22", "back": "10.216.8.0/22"}
+    with world("") as made, mesh(made.machines, tmp_path, subnets) as network:
+        (side,) = network.sides
+        guest = network.guest(side, "own")
+        sound = network.plan()
+        for seed in range(25):
+            assert network.apply_at(side, contradictory_plan(random.Random(seed), sound)).public_key, seed
+        network.apply_at(side, sound)
+        assert guest.lookup("own.internal") == {str(guest.address)}

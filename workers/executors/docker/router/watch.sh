@@ -9,6 +9,7 @@ BUSY_BYTES=4096   # A link that brings this much between two pings is only busy.
 SHAKEN_S=3        # A handshake as young as this gets time to carry a ping.
 SESSION_S=180     # WireGuard gives up a session of this age.
 MEASURE_S=60
+TRIAL_S=5 TRIAL_DOUBLINGS=9
 
 cd /var/run || exit
 /bin/busybox mkdir -p bin links loaded now
@@ -106,60 +107,83 @@ $(wg show wg0 dump)
 END
 }
 
-# WireGuard repeats a handshake only after 5 s, and trusts a dead session for 15 s. A new peer has neither. It also has
-# no keys, so an endpoint that another site has named gets nothing but handshakes.
+# Begins a session at the endpoint with the number $1 among the other arguments. WireGuard repeats a handshake only
+# after 5 s, and trusts a dead session for 15 s. A new peer does neither. It also has no session keys, so an endpoint
+# that another site has named gets nothing but handshakes.
 dial() {
-    figures_now
-    [ $((now - shaken)) -gt $SHAKEN_S ] || return
-    shift $((dials % $#))
+    shift $((1 + $1 % ($# - 1)))
     wg set wg0 peer "$key" remove && wg set wg0 peer "$key" allowed-ips "$ranges" endpoint "$1"
 }
 
-# Looks after one peer, whose endpoints are the arguments. The file in links/ keeps the result.
+ask() { answer=$(ping -c 1 -W 1 "$address"); }
+
+# Tries whether a relayed peer has a direct way by now. A failure costs a second, so trials become ever rarer.
+try_direct() {
+    trials=$((trials + 1)) measured=0
+    due=$((now + (TRIAL_S << (trials < TRIAL_DOUBLINGS ? trials : TRIAL_DOUBLINGS))))
+    dial "$trials" $direct
+    ask || dial 0 "$relay"
+}
+
+# Pings one router, and dials it while it does not answer.
 probe() {
-    dials=0 misses=$MISSES_MAX before=0 measured=0 took=-
-    [ ! -f "links/$tag" ] || read -r dials misses before measured took _ <"links/$tag"
+    busy=$((received - before >= BUSY_BYTES)) doubted=$misses
+    if [ "$misses" -ge $MISSES_MAX ]; then
+        figures_now
+        # The orchestrator names a relay only after the direct ways have failed, so it comes first.
+        set -- ${relay#-} $direct
+        [ $# = 0 ] || [ $((now - shaken)) -le $SHAKEN_S ] || dial "$dials" "$@"
+        dials=$((dials + 1)) measured=0 took=- busy=0 trials=0 due=$((now + TRIAL_S))
+    elif [ "$endpoint" = "$relay" ] && [ -n "$direct" ] && [ $((misses + busy)) = 0 ] && [ "$now" -ge "$due" ]; then
+        try_direct
+        doubted=1
+    fi
+    if ask; then
+        # The first ping may have waited for a handshake.
+        [ "$doubted" = 0 ] || { figures_now; ask; }
+        dials=0 misses=0
+        case $answer in *time=*)
+            answer=${answer#*time=}
+            [ $((now - measured)) -lt $MEASURE_S ] || took=${answer%% *} measured=$now
+        esac
+    elif [ $busy = 0 ]; then
+        misses=$((misses + 1))
+    fi
+}
+
+# Looks after one peer. Its file in links/ keeps the result.
+attend() {
+    dials=0 misses=$MISSES_MAX took=- before=0 measured=0 trials=0 due=0
+    [ ! -f "links/$tag" ] || read -r dials misses took _ before measured trials due <"links/$tag"
     figures <dump
     if [ "$address" = - ]; then
         dials=$EAGER_DIALS misses=$((now - shaken < SESSION_S ? 0 : MISSES_MAX))
     else
-        if [ "$misses" -ge $MISSES_MAX ]; then
-            [ $# = 0 ] || dial "$@"
-            dials=$((dials + 1)) measured=0 took=-
-        fi
-        if answer=$(ping -c 1 -W 1 "$address"); then
-            [ "$misses" = 0 ] || figures_now
-            # The first ping has waited for the handshake.
-            [ "$misses" -lt $MISSES_MAX ] || answer=$(ping -c 1 -W 1 "$address")
-            dials=0 misses=0
-            case $answer in *time=*)
-                answer=${answer#*time=}
-                [ $((now - measured)) -lt $MEASURE_S ] || took=${answer%% *} measured=$now
-            esac
-        elif [ $((received - before)) -lt $BUSY_BYTES ] || [ "$misses" -ge $MISSES_MAX ]; then
-            misses=$((misses + 1))
-        fi
+        probe
     fi
-    echo "$dials $misses $received $measured $took $endpoint" >"links/$tag"
+    echo "$dials $misses $took ${endpoint:--} $received $measured $trials $due" >"links/$tag"
 }
 
-# Probes all peers at once, and sets `state` and `pause`.
-look() {
+attend_all() {
     now=$(date +%s)
-    while read -r tag key address ranges endpoints; do
-        probe $endpoints 2>/dev/null &
+    while read -r tag key address ranges relay direct; do
+        attend 2>/dev/null &
     done <now/peers
     wait
+}
+
+# Sets `state` and `pause` from the results.
+sum_up() {
     state="links $digest"
     while read -r tag _; do
-        read -r dials misses _ _ took endpoint <"links/$tag" || continue
+        read -r dials misses took endpoint _ <"links/$tag" || continue
         [ "$misses" -ge $MISSES_MAX ] || state="$state $tag,$endpoint,$took"
         [ "$misses" = 0 ] || [ "$dials" -ge $EAGER_DIALS ] || pause=$EAGER_S
     done <now/peers
 }
 
 trap exit TERM
-digest=- said= complete=
+digest=- said= complete= now=0
 # The node connects the bridges only after the first line.
 if ! nft 'table inet dms { chain forward { type filter hook forward priority 0; policy drop; }; }' 2>fault; then
     failed
@@ -168,11 +192,13 @@ fi
 mkfifo bell
 exec 3<>bell
 while :; do
-    state="links $digest" pause=$CALM_S
+    state="links $digest" pause=$CALM_S same_peers=
     if mv next.tar taken.tar 2>/dev/null; then
         rm -f now/*
         tar -xf taken.tar -C now && rm taken.tar
         read -r digest <now/digest
+        # New names must not wait for the ping of a dead peer.
+        [ -z "$complete" ] || changed peers || same_peers=yes
         complete=
     fi
     if [ "$digest" != - ]; then
@@ -181,7 +207,12 @@ while :; do
             complete=yes
             wg show wg0 dump >dump
         fi
-        if [ -n "$complete" ]; then look; else state=$(failed); fi
+        if [ -z "$complete" ]; then
+            state=$(failed)
+        else
+            [ -n "$same_peers" ] && [ $(($(date +%s) - now)) -le $((2 * CALM_S)) ] || attend_all
+            sum_up
+        fi
     fi
     [ "$state" = "$said" ] || echo "$state"
     said=$state

@@ -6,6 +6,7 @@ write only settings that the kernel accepts.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -64,7 +65,7 @@ class Peer:
     address: IPv4Address | None
     ranges: tuple[IPv4Network, ...]
     direct: tuple[Endpoint, ...] = ()
-    relayed: tuple[Endpoint, ...] = ()
+    relay: Endpoint | None = None
 
     @property
     def tag(self) -> str:
@@ -166,7 +167,13 @@ class _Reading:
         keys, members = {own_key}, {self.me.id}
         for member in self.plan.members:
             key, address = member.public_key, self.addresses.get(member.id)
-            if not key or key in keys or member.id in members or member.via not in (None, self.me.id):
+            if (
+                not key
+                or not _canonical(key)
+                or key in keys
+                or member.id in members
+                or member.via not in (None, self.me.id)
+            ):
                 continue
             ranges = self._ranges(member)
             if not ranges or (address and not within(address, ranges)):
@@ -176,7 +183,7 @@ class _Reading:
             if address is None:
                 yield Peer(member.id, key, None, ranges)
             else:
-                yield Peer(member.id, key, address, ranges, self._direct(member), self._relayed(member))
+                yield Peer(member.id, key, address, ranges, self._direct(member), self._relay(member))
 
     def _ranges(self, member: Member) -> tuple[IPv4Network, ...]:
         """Return the addresses from which a peer may send: its own and those of its clients."""
@@ -198,13 +205,14 @@ class _Reading:
         inside = (*NOWHERE, self.place.outside.subnet, *(seat.subnet for seat in self.seats))
         return tuple(dict.fromkeys(one for one in member.endpoints if not within(one.host, inside)))
 
-    def _relayed(self, member: Member) -> tuple[Endpoint, ...]:
+    def _relay(self, member: Member) -> Endpoint | None:
         pair = {self.me.id, member.id}
-        return tuple(
+        found = (
             Endpoint(host=self.addresses[relay.by], port=self.ports[member.id])
             for relay in self.plan.relays
             if {relay.left, relay.right} == pair and relay.by in self.addresses and relay.by not in pair
-        )[:1]
+        )
+        return next(found, None)
 
     def passages(self, peers: set[str]) -> Iterator[Passage]:
         routers = peers & set(self.addresses)
@@ -213,6 +221,12 @@ class _Reading:
                 left, right = ((self.addresses[one], self.ports[one]) for one in (relay.left, relay.right))
                 yield Passage(*left, *right)
                 yield Passage(*right, *left)
+
+
+def _canonical(key: str) -> bool:
+    """Say whether WireGuard reads a key. The last letter has two spare bits, and a key of zeros means none."""
+    raw = base64.b64decode(key)
+    return any(raw) and base64.b64encode(raw).decode() == key
 
 
 def _gateway(seat: Seat) -> list[IPv4Network]:

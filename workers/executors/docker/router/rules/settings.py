@@ -23,6 +23,7 @@ OUTSIDE_MTU: Final = 1420
 # The engine refuses to connect a bridge if the main table has a route into its subnet.
 TABLE, WHOLE_TABLE = 100, 99
 NOTHING: Final = "-"
+ROUND_TRIP_MAX_MS: Final = 60_000
 
 
 def files(layout: Layout, private_key: str, known: Sequence[Name], askers: names.Views) -> dict[str, str]:
@@ -97,10 +98,9 @@ def _announced(layout: Layout) -> Iterator[str]:
 
 
 def _peer(peer: Peer) -> str:
-    # The orchestrator names a relay only after the direct ways have failed, so it comes first.
-    endpoints = [f"{one.host}:{one.port}" for one in (*peer.relayed, *peer.direct)]
+    relay, *direct = (f"{one.host}:{one.port}" if one else NOTHING for one in (peer.relay, *peer.direct))
     return " ".join(
-        [peer.tag, peer.key, str(peer.address or NOTHING), ",".join(map(str, peer.ranges)), *endpoints]
+        [peer.tag, peer.key, str(peer.address or NOTHING), ",".join(map(str, peer.ranges)), relay, *direct]
     )
 
 
@@ -125,7 +125,8 @@ def status_of(line: str) -> Status:
                     tag, endpoint, round_trip = entry.split(",")
                     host, port = endpoint.split(":")
                     took = None if round_trip == NOTHING else float(f"{float(round_trip):.2g}")
-                    heard[tag] = (Endpoint(host=IPv4Address(host), port=int(port)), took)
+                    if took is None or 0 <= took <= ROUND_TRIP_MAX_MS:
+                        heard[tag] = (Endpoint(host=IPv4Address(host), port=int(port)), took)
             return Status(loaded, heard=heard)
     return Status()
 

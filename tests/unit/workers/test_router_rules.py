@@ -1,0 +1,160 @@
+"""A plan becomes the settings of a router, and the router's status becomes links."""
+
+from __future__ import annotations
+
+import base64
+import random
+from ipaddress import IPv4Address as Address
+from ipaddress import IPv4Network as Network
+
+import pytest
+
+from deployments.subnet.rules.wire import Endpoint, Forward, Link, Member, Name, Plan, Segment, Share, Way
+from tests.support.plans import contradictory_plan
+from workers.executors.docker.router.keys import PORTS_VARIABLE, Identities, Identity, port_range
+from workers.executors.docker.router.rules import names, settings
+from workers.executors.docker.router.rules.layout import (
+    NOWHERE,
+    Attachment,
+    Place,
+    layout_of,
+    numbered,
+    within,
+)
+
+USUAL, BACK = Network("10.216.4.0/22"), Network("10.216.8.0/22")
+OUTSIDE = Attachment("outside", Network("172.18.0.0/16"), Address("172.18.0.1"))
+PLACE = Place(
+    15_000, OUTSIDE, {"": Attachment("usual", USUAL, USUAL[1]), "back": Attachment("back", BACK, BACK[1])}
+)
+
+
+def key(number: int) -> str:
+    return base64.b64encode(bytes([number]) * 32).decode()
+
+
+def member(name: str, number: int, **members: object) -> Member:
+    shares = tuple(
+        Share(
+            segment=segment,
+            ranges=(Network((subnet[512 + 32 * number], 27)),),
+            router=subnet[513 + 32 * number],
+        )
+        for segment, subnet in (("", USUAL), ("back", BACK))
+    )
+    return Member(**{"id": name, "shares": shares, "public_key": key(100 + number), **members})
+
+
+def plan(*others: Member, **members: object) -> Plan:
+    segments = (Segment(subnet=USUAL), Segment(key="back", subnet=BACK))
+    return Plan(generation=1, segments=segments, members=(member("me", 0), *others), **members)
+
+
+def laid_out(planned: Plan):
+    return layout_of(planned, "me", key(100), PLACE)
+
+
+@pytest.mark.parametrize("seed", range(100))
+def test_no_plan_gives_a_peer_an_address_of_this_machine(seed):
+    layout = laid_out(contradictory_plan(random.Random(seed), plan()))
+    own = [
+        OUTSIDE.subnet,
+        Network(USUAL[1]),
+        Network(BACK[1]),
+        *(one for seat in layout.seats for one in seat.ranges),
+    ]
+    assert [
+        one for peer in layout.peers for one in peer.ranges if any(map(one.overlaps, (*own, *NOWHERE)))
+    ] == []
+    assert [
+        one for peer in layout.peers for one in peer.direct if within(one.host, (USUAL, BACK, *NOWHERE))
+    ] == []
+    assert [one for one in layout.forwards if one.new in (USUAL[0], USUAL[1], USUAL[-1])] == []
+    assert len({base64.b64decode(peer.key) for peer in layout.peers}) == len(layout.peers)
+
+
+def test_a_member_without_a_key_is_no_peer_yet():
+    assert [
+        peer.member for peer in laid_out(plan(member("new", 1, public_key=None), member("old", 2))).peers
+    ] == ["old"]
+
+
+def test_members_without_a_common_segment_still_have_a_link():
+    far = member("far", 1)
+    planned = plan(far.model_copy(update={"shares": far.shares[1:]}))
+    alone = planned.members[0].model_copy(update={"shares": planned.members[0].shares[:1]})
+    (peer,) = laid_out(planned.model_copy(update={"members": (alone, planned.members[1])})).peers
+    assert peer.ranges == (Network(far.shares[1].router),)
+
+
+def test_a_client_of_another_router_is_reached_through_that_one():
+    (peer,) = laid_out(plan(member("far", 1), member("client:1", 4, via="far"))).peers
+    assert (peer.member, within(USUAL[512 + 32 * 4], peer.ranges)) == ("far", True)
+
+
+def test_an_old_address_leads_to_the_last_one_unless_it_has_a_name_again():
+    first, second, third, used = (USUAL[600 + number] for number in range(4))
+    steps = tuple(Forward(old=old, new=new) for old, new in ((first, second), (second, third), (used, third)))
+    layout = laid_out(plan(forwards=steps, names=(Name(name="web", address=used),)))
+    assert layout.forwards == (Forward(old=first, new=third), Forward(old=second, new=third))
+
+
+def test_numbers_differ_even_when_the_range_is_full():
+    assert sorted(numbered(map(str, range(50)), range(10, 60)).values()) == list(range(10, 60))
+
+
+def test_a_name_in_two_segments_of_an_asker_leads_into_the_first():
+    known = [Name(name="API", address=USUAL[520]), Name(segment="back", name="api", address=BACK[520])]
+    both, usual, back = names.views_of(laid_out(plan()), {USUAL[521]: frozenset({"", "back"})})
+    assert (
+        names.hosts(both, known) == names.hosts(usual, known) == "10.216.6.8 api\n10.216.6.8 api.internal\n"
+    )
+    assert names.hosts(back, known) == "10.216.10.8 api\n10.216.10.8 api.internal\n"
+
+
+def test_a_status_tells_direct_relayed_and_dead_links_apart():
+    layout = laid_out(plan(*(member(name, number) for number, name in enumerate("abcd", 1))))
+    a, b, c, _ = (peer.tag for peer in layout.peers)
+    line = (
+        f"links 1f {a},203.0.113.2:7,12.345 {b},{layout.peers[0].address}:1030,- {c},172.18.0.1:40000,0.4\n"
+    )
+    assert settings.links(layout, settings.status_of(line)) == (
+        Link(to="a", way=Way.DIRECT, seen_at=Endpoint(host="203.0.113.2", port=7), round_trip_ms=12),
+        Link(to="b", way=Way.RELAYED),
+        Link(to="c", way=Way.DIRECT, round_trip_ms=0.4),
+        Link(to="d", way=Way.NONE),
+    )
+
+
+def test_a_damaged_status_never_raises():
+    layout, dice = laid_out(plan(member("far", 1))), random.Random(1)
+    hosts, ports, times = (
+        ("1.2.3.4", "(none)", "[::1]", ""),
+        (":7", ":0", ":x", ""),
+        ("1", "-", "nan", "-1", "1e99", ""),
+    )
+    for _ in range(500):
+        line = f"links 1f {layout.peers[0].tag},{dice.choice(hosts)}{dice.choice(ports)},{dice.choice(times)}"
+        status = settings.status_of(line[: dice.randrange(2 * len(line))])
+        assert [link.to for link in settings.links(layout, status)] == ["far"]
+
+
+@pytest.mark.parametrize("text", ["80", "9-8", "20000-19999", "70000", "all", "1024-"])
+def test_a_wrong_range_of_ports_is_named_with_a_right_one(text, monkeypatch):
+    monkeypatch.setenv(PORTS_VARIABLE, text)
+    with pytest.raises(ValueError, match=f"{PORTS_VARIABLE} is '{text}'.*such as 15000-15999"):
+        port_range()
+
+
+def test_a_router_tries_its_own_port_first_and_never_that_of_a_stopped_one(tmp_path, monkeypatch):
+    monkeypatch.setenv(PORTS_VARIABLE, "15000-15002")
+    identities = Identities(tmp_path)
+    for name, port in (("one", 15_001), ("other", 15_002)):
+        identities.keep(Identity(name, port, key(1)))
+    assert identities.ports(identities.of("one")) == [15_001, 15_000]
+
+
+def test_a_damaged_key_is_replaced(tmp_path):
+    identities = Identities(tmp_path)
+    identities.keep(Identity("one", 15_001, "short"))
+    assert len(base64.b64decode(identities.of("one").public_key)) == 32
