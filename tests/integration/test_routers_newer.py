@@ -1,0 +1,66 @@
+"""A router on a newer Docker and one on Podman find each other. Each engine has a namespace without a way out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
+
+import docker
+import pytest
+
+from dmsweb.launch.testing.newer.running import newer_engine
+from dmsweb.testbed.shell import run
+from tests.support.require import require
+from tests.support.routers import echoed, fetched, mesh
+from workers.executors.docker.images import base
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+def machines() -> Iterator[list[SimpleNamespace]]:
+    require("testbed")
+    names = require("docker_28"), require("podman")
+    with ExitStack() as stack:
+        first, second = engines = [stack.enter_context(newer_engine(name)) for name in names]
+        with first.entered():
+            run(
+                "ip",
+                "link",
+                "add",
+                "cable",
+                "type",
+                "veth",
+                "peer",
+                "name",
+                "cable",
+                "netns",
+                str(second.pid),
+            )
+        found = []
+        for number, engine in enumerate(engines, 1):
+            address = f"203.0.113.{number}"
+            with engine.entered():
+                run("ip", "-batch", "-", stdin=f"address add {address}/24 dev cable\nlink set cable up")
+            client = stack.enter_context(closing(docker.DockerClient(base_url=engine.address, timeout=120)))
+            base.ensure(client.api, timeout_s=120)
+            plan = SimpleNamespace(name=engine.name, nat="", address=address)
+            found.append(SimpleNamespace(plan=plan, docker_host=engine.address, client=client))
+        yield found
+
+
+def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_path):
+    with mesh(machines, tmp_path, {"": "10.216.4.0/22", "back": "10.216.8.0/22"}) as network:
+        left, right = (network.guest(side, f"on-{side.id}", "", "back") for side in network.sides)
+        network.linked()
+        assert left.run("wget", "-qO-", "http://on-podman.internal:8080/") == "on-podman\n"
+        assert right.run("wget", "-qO-", "http://on-docker-28:8080/") == "on-docker-28\n"
+        assert echoed(left.inside, right.address, 65_000)
+        for side in network.sides:
+            network.router(side).kill()
+            assert network.until(lambda: fetched(left.inside, right.address, 0.5)) < 20
+    assert [side.machine.client.networks.list(filters={"label": "dms.node"}) for side in network.sides] == [
+        [],
+        [],
+    ]
