@@ -10,7 +10,7 @@ from enum import StrEnum
 from ipaddress import IPv4Address, IPv4Network
 from typing import Annotated, Final
 
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, PlainSerializer
 
 MTU: Final = 1280
 DOMAIN: Final = "internal"
@@ -26,6 +26,8 @@ SegmentKey = Annotated[str, Field(pattern=r"^[A-Za-z0-9._-]{0,40}$")]
 DnsName = Annotated[str, Field(pattern=r"^[A-Za-z0-9_][A-Za-z0-9._-]{0,252}$")]
 Port = Annotated[int, Field(ge=1, le=65535)]
 Sentence = Annotated[str, Field(max_length=500, pattern=r"^[^\x00]*$")]
+# Messages between sites have no floats, so this one travels as decimal text.
+Milliseconds = Annotated[float, Field(ge=0, le=1e6), PlainSerializer(str, when_used="json")]
 
 
 class Value(BaseModel):
@@ -126,7 +128,7 @@ class Link(Value):
     way: Way
     # The sender of that member's last packet. A member behind NAT is known to third ones only by this.
     seen_at: Endpoint | None = None
-    round_trip_ms: float | None = Field(None, ge=0, le=1e6)
+    round_trip_ms: Milliseconds | None = None
 
 
 class Holding(Value):

@@ -12,6 +12,7 @@ import pytest
 from django.utils import timezone
 
 from capabilities.models import Anchor
+from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.selectors import CONTEXT
@@ -252,6 +253,7 @@ def steps(deployment: Deployment) -> None:
 def reports(there: Provider, deployment: Deployment, report: dict[str, Any] | None = None) -> str:
     """Let the site report; return why its job is not wanted, if it is not."""
     state = JobState.model_validate(report or there.report(deployment.pk))
+    gojson.dumps(state.network)  # raises for what a real site could not send
     return job_reported(there.other.did, state, timezone.now())
 
 
