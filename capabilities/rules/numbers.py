@@ -193,7 +193,7 @@ class Numbers(BidNumbers):
     ensemble_grant_s: float = 3_600.0  # lifetime of the rights at an ensemble; renewed after half of it
 
     # The private network of a deployment.
-    subnet_wait_s: float = 30.0  # new instances wait so long for its links
+    subnet_wait_s: float = 30.0  # new instances wait so long for its next step
     subnet_direct_s: float = 6.0  # two machines try so long by themselves, before a third one relays
     subnet_down_s: float = 15.0  # a link that is down for so long gets a line on the timeline
     subnet_eager_s: float = 20.0  # for so long after a new plan, a node that lacks a link looks for it often

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from random import SystemRandom
 from typing import Any
 
@@ -70,7 +70,9 @@ class _Step:
         self.members = {one.id for one in self.before.members} if self.before else set()
         self.memory, self.reports = subnet.remembered, subnet.reported
         self.machines = {key: one for key, one in machines.items() if one.live or key in self.members}
-        woken = {key: at for key, at in self.memory.woken.items() if not self._overdue(at)}
+        woken = {
+            key: at for key, at in self.memory.woken.items() if now < planning.patience_end(at, self.memory)
+        }
         for key, one in self.machines.items():
             # A router outlasts the moment between two attempts. Another site gets none before it is told to start.
             one.live |= one.resuming and key not in self.memory.idle
@@ -82,9 +84,6 @@ class _Step:
         self.home = deployment.orchestrator
         self.outside: dict[str, str] = {}
 
-    def _overdue(self, since: datetime) -> bool:
-        return self.now >= since + timedelta(seconds=NUMBERS.subnet_wait_s)
-
     def take(self) -> Followed:
         parties = self._parties()
         plan, memory = planning.next_plan(
@@ -95,13 +94,15 @@ class _Step:
         if not self.memory.helps and planning.needs_help(parties, self.reports, plan, memory, self.now):
             self.memory = self.memory.model_copy(update={"helps": True})
             return self.take()
-        lacking = planning.lacking(parties, self.reports, plan, memory, self.now)
+        held_since = max(filter(None, (one.holds_since for one in self.machines.values())), default=None)
+        since = held_since or max(memory.woken.values(), default=self.now)
+        lacking = planning.lacking(parties, self.reports, plan, memory, since)
         if self.memory.woken and not lacking:
             self.memory = self.memory.model_copy(update={"woken": {}})
             return self.take()
         troubles = self.outside | planning.troubles_of(parties, self.reports, plan)
         memory = memory.model_copy(update={"outages": self._told(memory.outages, parties)})
-        awaited, memory = self._awaited(lacking, memory)
+        awaited, memory = self._awaited(lacking, memory, held_since)
         routing = {one.id for one in parties if one.routes}
         self._store(plan, memory, troubles, routing)
         here = {key: one.node_id for key, one in self.machines.items() if not one.site}
@@ -220,14 +221,13 @@ class _Step:
                 )
         return tuple(found)
 
-    def _awaited(self, lacking: str, memory: Memory) -> tuple[str, Memory]:
+    def _awaited(self, lacking: str, memory: Memory, since: datetime | None) -> tuple[str, Memory]:
         """Return what new instances still wait for. After some time they start without it."""
-        times = [one.holds_since for one in self.machines.values() if one.holds_since]
-        if not lacking or not times or memory.hurried == self.deployment.attempt:
+        if not lacking or since is None or memory.hurried == self.deployment.attempt:
             return "", memory
-        until = max(times) + timedelta(seconds=NUMBERS.subnet_wait_s)
+        until = planning.patience_end(since, memory)
         if self.deployment.running_at is None:  # the wait must leave time for the start
-            until = min(until, max(times) + (self.deployment.deadline_at - max(times)) / 2)
+            until = min(until, since + (self.deployment.deadline_at - since) / 2)
         if self.now < until:
             return lacking, memory
         self._say(EventKind.NOTICE, f"starting without the whole private network: {lacking}")

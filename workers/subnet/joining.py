@@ -18,6 +18,7 @@ from django.conf import settings
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.bids.services.bid_terms import hosts_of
 from deployments.ensemble.members.networks import Network, attachments_of
 from deployments.firewall.selectors import egress_of
 from deployments.models import Router
@@ -25,6 +26,7 @@ from deployments.rules.states import ALLOCATION_TERMINAL, UNFINISHED
 from deployments.subnet.rules.wire import Plan, Report, Way
 from deployments.subnet.services import reported
 from deployments.version.selectors import readable
+from node.models import Node
 from node.selectors import local_ids
 from workers.executors.base import Executor, ExecutorError, Membership
 from workers.executors.docker.network import locked
@@ -85,7 +87,7 @@ def _carry_out(deployment_id: str, router: Router | None) -> bool:
         member_id=router.node.peer_id,
         plan=plan,
         networks=tuple(dict.fromkeys(_networks(router))),
-        hosts=tuple(dict.fromkeys(_hosts())),
+        hosts=tuple(dict.fromkeys(_hosts(router.node))),
         guest=bool(deployment.site),
         egress=egress_of(deployment, router.node),
     )
@@ -109,9 +111,9 @@ def _networks(router: Router) -> Iterator[Network]:
         yield from (place.network for place in attachments_of(spec.execution.params))
 
 
-def _hosts() -> Iterator[IPv4Address]:
-    """Yield the addresses at which other machines may reach this one: the one that it names, and the one it has."""
-    for host in filter(None, (own_address(), routed_address())):
+def _hosts(node: Node) -> Iterator[IPv4Address]:
+    """Yield the addresses at which other machines may reach this one: those that it names, and the one it has."""
+    for host in filter(None, (hosts_of([node])[node.pk], own_address(), routed_address())):
         with suppress(OSError, UnicodeError):
             if not (address := IPv4Address(socket.gethostbyname(host))).is_loopback:
                 yield address

@@ -69,6 +69,7 @@ class Memory(Value):
 
     # The last generation that has changed segments, shares or keys.
     shaped: int = 0
+    shaped_at: datetime | None = None
     # A machine could not have these subnets.
     refused: tuple[IPv4Network, ...] = ()
     # The addresses to which names have led, and which nothing has now. The newest comes last.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from ipaddress import IPv4Address, IPv4Network
 from random import Random
+from typing import Final
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.subnet.rules.names import Shares, former_names, forwards_of, names_believed
@@ -15,6 +16,8 @@ from deployments.subnet.rules.segments import segments_for
 from deployments.subnet.rules.shares import held_in, shares_in
 from deployments.subnet.rules.ways import UP, Ways
 from deployments.subnet.rules.wire import Member, Plan, Segment, Share, Way
+
+WAITS_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,9 +71,9 @@ def next_plan(
     )
     if before is not None and plan != before:
         plan = plan.model_copy(update={"generation": before.generation + 1})
-    shaped = memory.shaped if _shape(plan) == _shape(last) else plan.generation
-    changes = {"shaped": shaped, "refused": refused, "former": former, "outages": outages}
-    return plan, memory.model_copy(update=changes)
+    if _shape(plan) != _shape(last):
+        memory = memory.model_copy(update={"shaped": plan.generation, "shaped_at": now})
+    return plan, memory.model_copy(update={"refused": refused, "former": former, "outages": outages})
 
 
 def _shares_of(plan: Plan, segment: Segment) -> Mapping[str, Share]:
@@ -120,11 +123,20 @@ def troubles_of(parties: Sequence[Party], reports: Reports, plan: Plan) -> dict[
     return found
 
 
-def lacking(parties: Sequence[Party], reports: Reports, plan: Plan, memory: Memory, now: datetime) -> str:
-    """Return what instances that are about to start have to wait for; "" if waiting gains them nothing."""
+def patience_end(since: datetime, memory: Memory) -> datetime:
+    """Return when a wait for the links ends. It begins anew with each step of the network, up to a limit."""
+    wait = timedelta(seconds=NUMBERS.subnet_wait_s)
+    return min(max(since, memory.shaped_at or since) + wait, since + WAITS_MAX * wait)
+
+
+def lacking(parties: Sequence[Party], reports: Reports, plan: Plan, memory: Memory, since: datetime) -> str:
+    """Return what instances that are about to start have to wait for; "" if waiting gains them nothing.
+
+    They wait `since` then. A link that had long been down by then does not count.
+    """
     troubled, ways = troubles_of(parties, reports, plan), Ways(parties, reports)
     able = [one for one in parties if one.routes and not one.away and one.id not in troubled]
-    hopeless = {(one.left, one.right) for one in memory.outages if one.lasts(NUMBERS.subnet_wait_s, now)}
+    hopeless = {(one.left, one.right) for one in memory.outages if one.lasts(NUMBERS.subnet_wait_s, since)}
     for party in (one for one in able if one.holding or one.waking):
         others = [one for one in able if one is not party]
         others = [one for one in others if tuple(sorted((party.id, one.id))) not in hopeless]

@@ -20,6 +20,7 @@ from deployments.rules import states
 from deployments.selectors import warnings_of
 from deployments.services.stop import stop_ask
 from deployments.submit import read_given, warnings_before
+from deployments.subnet.rules.planning import WAITS_MAX
 from deployments.subnet.rules.shares import addresses_in
 from deployments.subnet.rules.wire import Holding, Name, Plan, Report, Segment
 from deployments.subnet.services import links_awaited, reported
@@ -96,7 +97,10 @@ def test_the_wait_for_routers_ends_with_a_line_on_the_timeline(nodes: Nodes) -> 
     deployment = submitted(nodes)
     assert deployment_advance(deployment.pk) == states.COMMITTING
     assert under_way(nodes[0], timezone.now()) == [deployment.pk]
-    Allocation.objects.update(created_at=timezone.now() - timedelta(seconds=NUMBERS.subnet_wait_s))
+    wait = timedelta(seconds=NUMBERS.subnet_wait_s)
+    Allocation.objects.update(created_at=timezone.now() - wait)
+    assert deployment_advance(deployment.pk) == states.COMMITTING, "the plan has only just changed"
+    Allocation.objects.update(created_at=timezone.now() - WAITS_MAX * wait)
     assert deployment_advance(deployment.pk) == states.PROVISIONING
     assert Deployment.objects.get().reason == ""
     assert timeline(deployment).count("starting without the whole private network: the router on box") == 1
@@ -224,7 +228,7 @@ def test_a_start_after_the_end_waits_on_its_node_for_a_time(
     machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
     machines.settle(deployment, start=False)
     assert waiting() == {"the private network is up"}
-    long_ago = timezone.now() - timedelta(seconds=NUMBERS.subnet_wait_s)
+    long_ago = timezone.now() - timedelta(seconds=WAITS_MAX * NUMBERS.subnet_wait_s)
     if relief == "links":
         machines.cut.clear()
     elif relief == "the node's patience":
@@ -252,6 +256,17 @@ def test_the_timeline_says_since_when_there_is_no_way_and_when_there_is_one_agai
     machines.cut.clear()
     assert warnings_of(machines.settle(deployment)) == []
     assert timeline(deployment).count("reach each other again") == 1
+
+
+def test_an_update_does_not_wait_for_a_link_that_has_long_been_down(nodes: Nodes, machines: Machines) -> None:
+    Node.objects.filter(pk=nodes[0].pk).update(router_engine="")
+    deployment = machines.settle(submitted(nodes))
+    machines.cut.add(frozenset(one.peer_id for one in nodes[1:]))
+    machines.settle(deployment)
+    outages_last(2 * NUMBERS.subnet_wait_s)
+    changed(deployment, spread({"web": nodes[1].peer_id, "db": nodes[2].peer_id}, version=2))
+    assert machines.settle(deployment).status == states.RUNNING
+    assert deployment.instances.count() == 4
 
 
 def test_the_orchestrator_relays_for_two_machines_without_a_way(nodes: Nodes, machines: Machines) -> None:
