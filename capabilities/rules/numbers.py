@@ -405,6 +405,7 @@ class Numbers(BidNumbers):
     attempts_max: int = 1_000
     replaced_instances_max: int = 20  # of each allocation
     exec_sessions_kept: int = 5_000
+    clients_look_s: float = 5.0  # a computer stays in a private network this long after its right
     grants_look_s: float = 3600.0
     audit_seal_s: float = 5.0
     audit_seal_entries: int = 500

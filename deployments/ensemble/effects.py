@@ -21,7 +21,6 @@ _MEASURED: Final = "has no effect: the choice of a node does not depend on it"
 # `*` stands for each member of a map and each item of a list.
 IDLE: Final[Mapping[str, str]] = {
     "contracts": "has no effect: contracts are only shown in the manifest",
-    "subnet.join": "has no effect: the orchestrator does not join the private network",
     "nodes.*.location.reject.*.asn": "has no effect: nodes do not publish their network",
     "nodes.*.location.reject.*.isp": "has no effect: nodes do not publish their network",
 } | {

@@ -38,6 +38,7 @@ _SEE = (
     "/dms/node/deployment/info/difference",
     "/dms/node/deployment/info/history",
     "/dms/node/deployment/info/move",
+    "/dms/node/deployment/info/network",
     "/dms/node/deployment/logs",
     "/dms/node/deployment/manifest",
     "/dms/node/deployment/status",
@@ -46,6 +47,9 @@ _SEE = (
 _USE = (
     "/dms/node/allocation/exec",
     "/dms/node/deployment/open",
+    "/dms/node/deployment/open/client/end",
+    "/dms/node/deployment/open/client/list",
+    "/dms/node/deployment/open/client/new",
     "/dms/node/deployment/open/token/list",
     "/dms/node/deployment/open/token/new",
     "/dms/node/deployment/open/token/revoke",

@@ -128,6 +128,15 @@ VERBS: dict[str, tuple[str, str]] = {
     "cp": ("dmsweb.cli.files.copy:copy", "Copy files from or to an allocation."),
     "open": ("dmsweb.cli.port.open:open_", "Open a service in the browser."),
     "publish": ("dmsweb.cli.port.publish:publish", "Choose who may open a service in a browser."),
+    "connect": (
+        "dmsweb.cli.port.connect:connect",
+        "Print a WireGuard configuration with which this computer joins a deployment's network.",
+    ),
+    "disconnect": ("dmsweb.cli.port.connect:disconnect", "Take a computer out of a deployment's network."),
+    "subnet": (
+        "dmsweb.cli.port.subnet:subnet",
+        "Show a deployment's private network: names, machines, and the ways between them.",
+    ),
     "service-token": (
         "dmsweb.cli.port.token:service_token",
         "Create, list or revoke tokens with which programs reach a service.",
@@ -219,9 +228,9 @@ SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
     "Deploy": "run deploy compose plan ask-above validate translate vm",
     "Change": "apply history rollback scale promote move",
-    "Look": "ps ls get show inspect logs wait stats top queue",
+    "Look": "ps ls get show inspect logs wait stats subnet top queue",
     "Control": "stop start restart share cancel shutdown delete rm prune",
-    "Use what runs": "exec cp open publish service-token forward",
+    "Use what runs": "exec cp open publish service-token forward connect disconnect",
     "Keep": "volume image images pull secret registry template",
     "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow firewall "
     "worker logger",

@@ -86,6 +86,8 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/delete": "delete {ID:deployment}",
     "/dms/node/deployment/new": "deploy [{Name:deployment}|something]",
     "/dms/node/deployment/open": "connect to [{AllocationName:service} of ]{EnsembleID:deployment}",
+    "/dms/node/deployment/open/client/end": "disconnect a computer from {ID:deployment}",
+    "/dms/node/deployment/open/client/new": "connect [the computer {Name}|a computer] to {ID:deployment}",
     "/dms/node/deployment/open/token/new": "create a token for [port {Port} of ]{EnsembleID:deployment}",
     "/dms/node/deployment/open/token/revoke": "revoke a service token of {EnsembleID:deployment}",
     "/dms/node/deployment/price/limit": "choose above which price to be asked",

@@ -32,6 +32,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "audit-seal": every("workers.tasks.monitor.seal_audit", NUMBERS.audit_seal_s, "monitor"),
     "roles": every("dmsweb.accounts.tasks.keep_roles", NUMBERS.grants_look_s, "monitor"),
     "grants": every("workers.tasks.monitor.grants", NUMBERS.grants_look_s, "monitor"),
+    "clients": every("workers.tasks.monitor.clients", NUMBERS.clients_look_s, "monitor"),
     "retention": every("workers.tasks.monitor.retention", NUMBERS.retention_sweep_s, "monitor"),
     "purge-nonces": every("workers.tasks.monitor.purge_nonces", NUMBERS.nonce_purge_s, "monitor"),
     "hello": every("workers.tasks.peers.greet", NUMBERS.peer_hello_s, "network"),

@@ -16,6 +16,7 @@ from capabilities.token.services import warn
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
 from deployments.nodes.services.loss import note_lost_nodes
+from deployments.subnet.clients.services import clients_review
 from node.actors.nonces import purge
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
@@ -72,6 +73,13 @@ def grants() -> None:
     for row in warn():
         text = f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; renew it with {DMS} cap renew {row.pk}"
         hardware.node_event(node, "grant", text, token=row.pk)
+
+
+@shared_task
+@alone
+def clients() -> None:
+    """Take computers out of private networks when their time or the right of their person has ended."""
+    clients_review(timezone.now())
 
 
 @shared_task

@@ -149,6 +149,7 @@ class Head:
             ("files", "folder", "deployment-files", may.info and may.exec),
             ("versions", "history", "deployment-versions", may.history and not self.deployment.site),
             ("usage", "chart-line", "deployment-usage", may.info and may.stats),
+            ("network", "topology-star-3", "deployment-network", may.info and not self.deployment.site),
             ("settings", "adjustments-horizontal", "deployment-settings", may.info),
             ("details", "list-details", "deployment-details", may.info),
         )

@@ -37,7 +37,7 @@ from node.selectors import SEES_PEERS
 APART = ("terminal", "files", "change", "settings")
 
 
-def _head(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
+def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
     """Return the head of a tab of a deployment on which the person may invoke `paths`."""
     demand(request, INFO, *paths)
     identity = identity_of(request)
@@ -49,7 +49,8 @@ def _head(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = Fa
     return Head(request, deployment, tab, alone=alone)
 
 
-def _show(head: Head, template: str, **more: object) -> HttpResponse:
+def show_tab(head: Head, template: str, **more: object) -> HttpResponse:
+    """Render the template of a tab below its head."""
     context = {"head": head, "it": head.deployment, "page": head.page} | more
     return render(head.request, f"deployments/tabs/{template}.html", context)
 
@@ -58,7 +59,7 @@ def _show(head: Head, template: str, **more: object) -> HttpResponse:
 @login_required
 def overview(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the state of a deployment with its reason, its services, its last lines and its latest activity."""
-    head = _head(request, pk, "overview")
+    head = head_of(request, pk, "overview")
     deployment, page = head.deployment, head.page
     lacking = []
     if head.may.start and deployment.status == states.FAILED and names_allowance(deployment.reasons):
@@ -67,7 +68,7 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
     consent = banner_of(request, deployment)
     head.yields = bool(lacking or consent["awaited"] or (page.update and page.update.paused))
     cards = cards_of(page, measured=head.may.stats)
-    return _show(
+    return show_tab(
         head,
         "overview",
         cards=cards,
@@ -84,30 +85,30 @@ def overview(request: HttpRequest, pk: str) -> HttpResponse:
 @login_required
 def logs(request: HttpRequest, pk: str) -> HttpResponse:
     """Show the log of one copy, with the tools to search and download it."""
-    return _show(_head(request, pk, "logs", PATHS["logs"]), "logs")
+    return show_tab(head_of(request, pk, "logs", PATHS["logs"]), "logs")
 
 
 @require_safe
 @login_required
 def usage(request: HttpRequest, pk: str) -> HttpResponse:
     """Show what the copies use now, and charts of one of them."""
-    head = _head(request, pk, "usage", STATS)
-    return _show(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS))
+    head = head_of(request, pk, "usage", STATS)
+    return show_tab(head, "usage", figures=figures(head.deployment), windows=tuple(WINDOWS))
 
 
 @require_safe
 @login_required
 def settings(request: HttpRequest, pk: str) -> HttpResponse:
     """Show who may use the deployment, its text, and the ways to move, copy and end it."""
-    return _show(_head(request, pk, "settings"), "settings")
+    return show_tab(head_of(request, pk, "settings"), "settings")
 
 
 @require_safe
 @login_required
 def details(request: HttpRequest, pk: str) -> HttpResponse:
     """Show ids, allocations, the whole timeline, the graph, the bids and the manifest."""
-    head = _head(request, pk, "details")
-    return _show(head, "details", sees_peers=invocation.may(head.identity, SEES_PEERS))
+    head = head_of(request, pk, "details")
+    return show_tab(head, "details", sees_peers=invocation.may(head.identity, SEES_PEERS))
 
 
 @require_safe
@@ -115,27 +116,27 @@ def details(request: HttpRequest, pk: str) -> HttpResponse:
 def head_alone(request: HttpRequest, pk: str) -> HttpResponse:
     """Return only the head, which the pages of the tabs in `APART` fetch when the deployment changes."""
     tab = request.GET.get("tab", "")
-    return _show(_head(request, pk, tab if tab in APART else APART[0], alone=True), "head")
+    return show_tab(head_of(request, pk, tab if tab in APART else APART[0], alone=True), "head")
 
 
 @require_safe
 @login_required
 def first_terminal(request: HttpRequest, pk: str) -> HttpResponse:
     """Lead to the terminal of the first copy that runs, or say why there is none."""
-    head = _head(request, pk, "terminal", EXEC)
+    head = head_of(request, pk, "terminal", EXEC)
     if rows := head.page.reachable:
         return redirect(head.addresses.of("terminal", rows[0].name))
-    return _show(head, "no_terminal")
+    return show_tab(head, "no_terminal")
 
 
 @require_safe
 @login_required
 def first_files(request: HttpRequest, pk: str) -> HttpResponse:
     """Lead to the files or results of the first copy that has any, or say why there are none."""
-    head = _head(request, pk, "files", EXEC)
+    head = head_of(request, pk, "files", EXEC)
     if rows := head.page.with_files:
         return redirect(head.files_of(rows[0]))
-    return _show(head, "no_files")
+    return show_tab(head, "no_files")
 
 
 @require_safe
@@ -152,7 +153,7 @@ def terminal(request: HttpRequest, pk: str, allocation: str) -> HttpResponse:
         raise PermissionDenied(f"you need the capability {EXEC} to open a terminal here: {why}")
     nonce = secrets.token_urlsafe(18)
     head = Head(request, deployment, "terminal", alone=True)
-    response = _show(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC)
+    response = show_tab(head, "terminal", allocation=found, style_nonce=nonce, exec_path=EXEC)
     response.style_nonce = nonce  # type: ignore[attr-defined]
     response.headers["Cache-Control"] = "no-store"
     return response

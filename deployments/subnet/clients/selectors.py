@@ -5,7 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from django.db.models import QuerySet
+
+from capabilities.models import Identity
 from deployments.models import Deployment, SubnetClient
+from deployments.open.rules import PUBLISH
+from deployments.selectors import lacks_on
 from deployments.version.selectors import readable
 
 
@@ -29,3 +34,9 @@ def joiners_of(deployment: Deployment) -> Joiners:
     ensemble = readable(deployment.version_id)
     clients = {row.member_id: row.public_key for row in SubnetClient.objects.filter(deployment=deployment)}
     return Joiners(host=bool(ensemble and ensemble.subnet_join), clients=clients)
+
+
+def clients_shown(identity: Identity, deployment: Deployment) -> QuerySet[SubnetClient]:
+    """Return the clients that a person may list and end: their own, or all if they manage the deployment."""
+    rows = SubnetClient.objects.select_related("identity").filter(deployment=deployment)
+    return rows.filter(identity=identity) if lacks_on(identity, deployment, PUBLISH) else rows

@@ -97,6 +97,13 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Undelivered", "circle-x", "red", ()),
     ("Used", "circle-check", "green", ()),
     ("Ending", "alert-triangle", "orange", ()),
+    # The ways of a private network.
+    ("Direct", "circle-check", "green", ()),
+    ("Relayed", "arrows-exchange", "green", ()),
+    ("Connecting", "loader-2", "blue", ()),
+    ("No way", "circle-x", "red", ()),
+    ("Connected", "circle-check", "green", ()),
+    ("Not connected", "circle-dashed", "grey", ()),
     # Rights.
     ("Allowed", "circle-check", "green", ()),
     ("Active", "circle-check", "green", ()),

@@ -58,7 +58,8 @@ D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 D: /dms/node/deployment/update/scale
 D: /dms/node/deployment/move
-V: /dms/node/deployment/info/move
+V: /dms/node/deployment/info/move /dms/node/deployment/info/network
+V: /dms/node/deployment/open/client/new /dms/node/deployment/open/client/list /dms/node/deployment/open/client/end
 V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
 D: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 V: /dms/node/deployment/share/leave
@@ -160,6 +161,8 @@ TEAM_V: deployments/<str:pk>/open/<str:allocation>/<int:port>/
 TEAM_V: deployments/<owner:owner>/<str:name>/logs/ deployments/<owner:owner>/<str:name>/versions/
 TEAM_V: deployments/<owner:owner>/<str:name>/usage/ deployments/<owner:owner>/<str:name>/settings/
 TEAM_V: deployments/<owner:owner>/<str:name>/details/ deployments/<str:pk>/logs/ deployments/<str:pk>/usage/
+TEAM_V: deployments/<str:pk>/network/ deployments/<owner:owner>/<str:name>/network/
+TEAM_V: POST:deployments/<str:pk>/connect/ POST:deployments/<str:pk>/disconnect/
 TEAM_V: deployments/<str:pk>/settings/ deployments/<str:pk>/details/ deployments/<str:pk>/head/
 TEAM_D: deployments/<owner:owner>/<str:name>/terminal/ deployments/<owner:owner>/<str:name>/files/
 TEAM_D: deployments/<owner:owner>/<str:name>/terminal/<str:allocation>/
@@ -306,7 +309,10 @@ TEAM_MANAGE: POST:volumes/<int:pk>/delete/
 OWNER: /dms/node/capability/get /dms/node/deployment/secret/delete /dms/node/deployment/secret/list
 OWNER: deployments/<str:pk>/move/ POST:deployments/<str:pk>/move/
 OWNER: /dms/node/deployment/move POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/move/
-SEE: /dms/node/deployment/info/move
+SEE: /dms/node/deployment/info/move /dms/node/deployment/info/network
+SEE: deployments/<str:pk>/network/ deployments/<owner:owner>/<str:name>/network/
+USE: /dms/node/deployment/open/client/new /dms/node/deployment/open/client/list /dms/node/deployment/open/client/end
+USE: POST:deployments/<str:pk>/connect/ POST:deployments/<str:pk>/disconnect/
 SEE: /dms/node/deployment/info/difference /dms/node/deployment/info/history api/v1/versions/
 SEE: api/v1/versions/(?P<pk>[/.]+)/
 MANAGE: PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/ POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/plan/
@@ -330,6 +336,7 @@ BODIES: dict[str, dict[str, object]] = {
     "POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/scale/": {"replicas": {"hello": 2}},
     "POST:deployments/<str:pk>/share/": {"with": "nobody", "level": "see"},
     "POST:deployments/<str:pk>/update/": {"act": "cancel"},
+    "POST:deployments/<str:pk>/disconnect/": {"computer": "x"},
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
     "PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"ensemble": "x"},

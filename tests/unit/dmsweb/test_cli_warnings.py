@@ -18,7 +18,7 @@ ID = "a" * 64
 
 @pytest.fixture
 def file(tmp_path: Path) -> str:
-    tree = world.ensemble({"a": world.allocation("service")}, subnet={"join": True})
+    tree = world.ensemble({"a": world.allocation("service")}, contracts={"c": {"did": "did:key:z"}})
     path = tmp_path / "vain.yaml"
     path.write_text(json.dumps(tree))
     return str(path)
@@ -37,13 +37,13 @@ def test_deploy_warns_first(
 
     monkeypatch.setattr(Session, "call", call)
     deploy.main(["-f", file, "--json"], standalone_mode=False)
-    assert "subnet.join: has no effect" in said[0]
+    assert "contracts: has no effect" in said[0]
     answer = json.loads(capsys.readouterr().out)
     assert (answer["id"], answer["volumes"]) == (ID, [])
-    assert [one["path"] for one in answer["warnings"]] == ["subnet.join"]
+    assert [one["path"] for one in answer["warnings"]] == ["contracts"]
 
 
 def test_strict_refuses_before_a_node_is_asked(file: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Session, "call", lambda *asked: pytest.fail("a node was asked"))
-    with pytest.raises(Refusal, match=r"subnet\.join"):
+    with pytest.raises(Refusal, match="contracts"):
         deploy.main(["-f", file, "--strict"], standalone_mode=False)

@@ -119,7 +119,15 @@ def test_a_shared_deployment_has_its_owner_in_the_address_beside_an_own_namesake
     assert opened(people, f"/deployments/{theirs.pk}/", "charlie") == ("/deployments/bob/shop/", theirs.pk)
     assert opened(people, "/deployments/shop/", "charlie") == ("/deployments/charlie/shop/", own.pk)
     tabs = people.client("charlie").get("/deployments/bob/shop/").context["head"].tabs
-    assert [tab.title for tab in tabs] == ["Overview", "Logs", "Versions", "Usage", "Settings", "Details"]
+    assert [tab.title for tab in tabs] == [
+        "Overview",
+        "Logs",
+        "Versions",
+        "Usage",
+        "Network",
+        "Settings",
+        "Details",
+    ]
 
 
 @pytest.mark.parametrize("tail", ["", "settings/", "change/", "rollback/1/", "terminal/web/"])

@@ -155,7 +155,13 @@ def behavior_probes(things: Things) -> dict[str, Probe]:
     }
     values |= {"Name": NAME, "Owner": "bob"}
     required = {"Epoch": 0, "Port": 1, "Files": "look", "To": "bob", "Ensemble": "x"}
-    required |= {"Service": "hello", "Replicas": {"hello": 2}, "Key": "dms_0"}
+    required |= {
+        "Service": "hello",
+        "Replicas": {"hello": 2},
+        "Key": "dms_0",
+        "PublicKey": "x",
+        "Client": "x",
+    }
     found = {}
     for entry in REGISTRY:
         if "d" in BEHAVIORS.get(entry.path, ""):

@@ -49,6 +49,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "cancel": Page("Cancel the update", "deployment", of_deployment=True),
     "promote": Page("Promote", "deployment", of_deployment=True),
     "publish": Page("Publish", "deployment-settings", of_deployment=True),
+    **_each(Page("Network", "deployment-network", of_deployment=True), "subnet", "connect", "disconnect"),
     "start": _button("start"),
     "apply": _button("change", "deployment-change"),
     "move": _button("move", "deployment-move"),

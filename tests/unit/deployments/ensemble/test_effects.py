@@ -35,7 +35,7 @@ ACTED_ON = {
     "weights": ("deployments/placement/services/choice.py", "ensemble.weights"),
     "volumes": ("deployments/ensemble/members/volumes.py", "roots"),
     "resources": ("deployments/ensemble/members/resources.py", "templates"),
-    "subnet": ("deployments/ensemble/effects.py", "subnet.join"),
+    "subnet": ("deployments/subnet/clients/selectors.py", "ensemble.subnet_join"),
     "nodes.*.allocations": ("deployments/placement/services/commit.py", "allocation"),
     "nodes.*.ports": ("deployments/placement/services/commit.py", "spec.ports"),
     "nodes.*.location": ("deployments/bids/services/bidding.py", "location_reasons"),
@@ -113,7 +113,6 @@ def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
     ("changes", "path"),
     [
         ({"contracts": {"c": {"did": "did:key:z"}}}, "contracts"),
-        ({"subnet": {"join": True}}, "subnet.join"),
         ({"allocation": {"keys": [{"type": "ssh", "file": "ssh-rsa A"}]}}, f"{A}.keys"),
         (
             {"node": {"location": {"reject": [{"continent": "EU", "asn": 1}]}}},

@@ -1,0 +1,69 @@
+"""The tab Network of a deployment, and its forms that connect and disconnect computers."""
+
+from __future__ import annotations
+
+from typing import Final
+from urllib.parse import urlencode
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import get_object_or_404, redirect
+from django.urls import reverse
+from django.views.decorators.http import require_POST, require_safe
+
+from capabilities.caller import identity_of
+from deployments.pages.tabs.views import head_of, show_tab
+from deployments.selectors import visible_to
+from deployments.subnet.clients.behaviors import entries_of
+from deployments.subnet.clients.rules import CLIENT, NO_KEY
+from deployments.subnet.clients.selectors import clients_shown
+from deployments.subnet.clients.services import network_refused
+from deployments.subnet.overview import overview_of
+from node.pages.requests import invoke, refusals_told
+
+NAMES_SHOWN: Final = 500
+
+
+@require_safe
+@login_required
+def network(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show the names, machines and ways of the private network, and the computers in it."""
+    head = head_of(request, pk, "network")
+    deployment = head.deployment
+    clients = entries_of(deployment, clients_shown(head.identity, deployment)) if head.may.open else []
+    overview = overview_of(deployment)
+    return show_tab(
+        head,
+        "network",
+        network=overview,
+        names=overview.names[:NAMES_SHOWN],
+        clients=clients,
+        chosen=next((one for one in clients if one.id == request.GET.get("computer")), None),
+        no_key=NO_KEY,
+        closed=network_refused(deployment),
+    )
+
+
+@require_POST
+@login_required
+def connect(request: HttpRequest, pk: str) -> HttpResponse:
+    """Add a computer by its public key, and lead to its configuration."""
+    get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    address, form = reverse("deployment-network", args=[pk]), request.POST
+    with refusals_told(request):
+        asked = {"PublicKey": form.get("public_key", ""), "Name": form.get("name", "").strip()}
+        made = invoke(request, f"{CLIENT}/new", {"ID": pk, "ForS": form.get("for_s") or None} | asked)
+        address += f"?{urlencode({'computer': made['ID']})}"
+    return redirect(address)
+
+
+@require_POST
+@login_required
+def disconnect(request: HttpRequest, pk: str) -> HttpResponse:
+    """Take a computer out of the network."""
+    get_object_or_404(visible_to(identity_of(request)), pk=pk)
+    with refusals_told(request):
+        invoke(request, f"{CLIENT}/end", {"ID": pk, "Client": request.POST.get("computer", "")})
+        messages.info(request, "The computer is disconnected.")
+    return redirect("deployment-network", pk=pk)

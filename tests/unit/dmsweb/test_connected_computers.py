@@ -1,0 +1,313 @@
+"""A computer joins a private network by its public key, and leaves with the right of its person. Routers are played."""
+
+from __future__ import annotations
+
+import base64
+import random
+import subprocess
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import click
+import pytest
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.engine.advance import deployment_advance
+from deployments.models import Deployment, Router, Subnet, SubnetClient
+from deployments.subnet.clients.rules import CLIENT, NETWORK, NO_KEY, key_pair, public_key_of
+from deployments.subnet.clients.services import OF_A_PERSON_MAX, clients_review
+from deployments.subnet.rules.parties import Memory, Outage
+from deployments.subnet.rules.wire import Endpoint, Holding, Link, Plan, Report, Way
+from deployments.subnet.services import reported
+from dmsweb.accounts.services import user_switch
+from dmsweb.accounts.token.services import token_create
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.port.connect import connect
+from dmsweb.cli.port.subnet import subnet
+from node.actors.invocation import invoke
+from node.models import Node
+from tests.support.require import require
+from tests.unit.deployments import world
+from tests.unit.deployments.updating import played, service, tree
+
+pytestmark = pytest.mark.django_db
+ROUTER_KEY = key_pair()[1]
+
+
+class Scene:
+    """Bob's running deployment `shop`, which charlie may use."""
+
+    def __init__(self, people: Any) -> None:
+        self.people = people
+        Node.objects.update(router_engine="engine")
+        given = tree(web=service()) | {"metadata": {"name": "shop"}}
+        self.row = world.submit(people.node, people.identity("bob"), given)
+        played(self.row)
+        self.share("use")
+
+    def ask(self, who: str, path: str, **payload: Any) -> dict[str, Any]:
+        asked = {"ID": self.row.pk} | payload
+        return invoke(identity=self.people.identity(who), path=path, payload=asked, source="rest").wire()
+
+    def share(self, level: str | None) -> None:
+        self.ask("bob", "/dms/node/deployment/share", With="charlie", Level=level)
+
+    def connect(self, who: str = "charlie", **more: Any) -> dict[str, Any]:
+        return self.ask(who, f"{CLIENT}/new", **{"PublicKey": key_pair()[1]} | more)
+
+    def route(self, **more: Any) -> None:
+        """Let the engine and the played router take turns."""
+        for _ in range(3):
+            deployment_advance(self.row.pk)
+            for router in Router.objects.all():
+                report = Report(
+                    member=router.node.peer_id,
+                    generation=router.planned.generation,
+                    holdings=tuple(Holding(segment=one) for one in router.planned.segments),
+                    public_key=ROUTER_KEY,
+                    endpoints=(Endpoint(host="203.0.113.1", port=40_000),),
+                )
+                reported(self.row.pk, router.node_id, report.model_copy(update=more))
+
+    def admitted(self) -> set[str | None]:
+        """Return the keys of the computers that the routers let in."""
+        self.route()
+        return {one.public_key for row in Router.objects.all() for one in row.planned.members if one.via}
+
+    def listed(self, who: str = "charlie") -> list[dict[str, Any]]:
+        return list(self.ask(who, f"{CLIENT}/list")["Clients"])
+
+
+@pytest.fixture
+def scene(people: Any) -> Scene:
+    return Scene(people)
+
+
+@pytest.fixture
+def command(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Let commands call the behaviors as charlie, with the router's turn after each. Return what they have sent."""
+    sent: list[str] = []
+
+    def call(session: Session, path: str, payload: dict[str, Any]) -> dict[str, Any]:
+        sent.append(str(payload))
+        answer = scene.ask("charlie", path, **payload)
+        scene.route()
+        return answer
+
+    monkeypatch.setattr(Session, "call", call)
+    monkeypatch.setattr(Session, "deployment", lambda session, key: {"id": scene.row.pk})
+    return sent
+
+
+def test_a_computer_gets_its_configuration_when_the_router_has_reported(scene: Scene) -> None:
+    assert not Router.objects.exists()
+    assert scene.connect()["Configuration"] == ""
+    scene.route()
+    (entry,) = scene.listed()
+    lines = entry["Configuration"].splitlines()
+    assert {NO_KEY, f"PublicKey = {ROUTER_KEY}", "Endpoint = 203.0.113.1:40000"} <= {*lines}
+    assert f"AllowedIPs = {Subnet.objects.get().planned.segments[0].subnet}" in lines
+    assert not entry["Connected"]
+    scene.route(links=(Link(to=f"client:{entry['ID']}", way=Way.DIRECT),))
+    assert scene.listed()[0]["Connected"]
+
+
+def test_a_configuration_stays_the_same_while_others_come_and_go(scene: Scene) -> None:
+    first = scene.connect("bob")
+    scene.connect()
+    scene.route()
+    before = scene.listed()
+    scene.ask("bob", f"{CLIENT}/end", Client=first["ID"])
+    scene.connect("bob")
+    scene.route()
+    assert scene.listed() == before
+    assert len({one["Tunnel"]["Addresses"][0] for one in scene.listed("bob")}) == 2
+
+
+ENDS = {
+    "its person disconnects it": lambda scene: scene.ask("charlie", f"{CLIENT}/end", Client="laptop"),
+    "the owner disconnects it": lambda scene: scene.ask("bob", f"{CLIENT}/end", Client="laptop"),
+    "its time is over": lambda scene: SubnetClient.objects.update(expires_at=timezone.now()),
+    "the account is disabled": lambda scene: user_switch(scene.people.charlie, active=False),
+    "the share is lowered": lambda scene: scene.share("see"),
+    "the share ends": lambda scene: scene.share(None),
+    "the role loses the capability": lambda scene: [
+        invoke(identity=scene.people.identity("alice"), path=path, payload=payload, source="rest")
+        for path, payload in (
+            ("/dms/role/set", {"Name": "idle", "Capabilities": ["/dms/node/deployment/info"]}),
+            ("/dms/user/role", {"Name": "charlie", "Role": "idle"}),
+        )
+    ],
+    "the deployment ends": lambda scene: (
+        scene.ask("bob", "/dms/node/deployment/shutdown"),
+        played(scene.row),
+    ),
+    "the deployment ends and starts again at once": lambda scene: [
+        (scene.ask("bob", f"/dms/node/deployment/{verb}"), played(scene.row))
+        for verb in ("shutdown", "start")
+    ],
+}
+
+
+@pytest.mark.parametrize("how", ENDS)
+def test_a_computer_leaves_with_the_right(scene: Scene, how: str) -> None:
+    key = scene.connect(Name="laptop")["PublicKey"]
+    clients_review(timezone.now())
+    assert scene.admitted() == {key}
+    ENDS[how](scene)
+    clients_review(timezone.now())
+    assert scene.admitted() == set()
+    assert not SubnetClient.objects.exists()
+    assert key not in str(list(Subnet.objects.values()))
+    assert scene.row.events.filter(text__startswith="the computer laptop of charlie is disconnected").exists()
+
+
+def test_people_who_only_use_a_deployment_see_and_end_only_their_own_computers(scene: Scene) -> None:
+    owners = scene.connect("bob", Name="laptop")
+    scene.connect(Name="laptop")
+    assert [len(scene.listed(who)) for who in ("charlie", "bob")] == [1, 2]
+    with pytest.raises(Refusal, match="no computer of this id or name"):
+        scene.ask("charlie", f"{CLIENT}/end", Client=owners["ID"])
+    with pytest.raises(Refusal, match="2 computers have this name"):
+        scene.ask("bob", f"{CLIENT}/end", Client="laptop")
+
+
+def test_a_key_of_a_router_or_of_another_computer_is_refused(scene: Scene) -> None:
+    taken = scene.connect("bob")["PublicKey"]
+    scene.route()
+    for key in (taken, ROUTER_KEY):
+        with pytest.raises(Refusal, match="in the network of shop already"):
+            scene.connect(PublicKey=key)
+
+
+def test_one_person_cannot_fill_the_network(scene: Scene) -> None:
+    for _ in range(OF_A_PERSON_MAX):
+        scene.connect()
+    with pytest.raises(Refusal, match="you have 8 computers"):
+        scene.connect()
+    assert scene.connect("bob")["CreatedBy"] == "bob"
+
+
+def test_a_computer_is_refused_where_no_router_can_run(scene: Scene) -> None:
+    Node.objects.update(router_engine="")
+    with pytest.raises(Refusal, match="cannot run a router"):
+        scene.connect()
+    Deployment.objects.update(status="Completed")
+    with pytest.raises(Refusal, match="does not run"):
+        scene.connect()
+
+
+def test_a_computer_does_not_outlast_the_api_token_that_connects_it(scene: Scene, client: Any) -> None:
+    headers = {"authorization": f"Bearer {token_create(scene.people.bob, days=1)}"}
+
+    def new(**more: Any) -> Any:
+        asked = {"ID": "shop", "PublicKey": key_pair()[1]} | more
+        return client.post(f"/api/v1{CLIENT}/new", asked, content_type="application/json", headers=headers)
+
+    assert (new(ForS=2 * 86_400).status_code, new().status_code) == (403, 200)
+    clients_review(timezone.now() + timedelta(days=1))
+    assert scene.listed("bob") == []
+
+
+def test_any_text_is_a_key_in_its_one_spelling_or_is_refused() -> None:
+    chance = random.Random(37)
+    for _ in range(500):
+        key = base64.b64encode(chance.randbytes(32)).decode()
+        assert public_key_of(f" {key}\n") == key
+        at = chance.randrange(len(key))
+        with pytest.raises(Refusal, match="no public key"):
+            public_key_of(
+                key[:at] + chance.choice(["", "é", "\x00", "-", "AA", "\nPostUp = x"]) + key[at + 1 :]
+            )
+    with pytest.raises(Refusal, match="no public key"):
+        public_key_of(base64.b64encode(bytes(32)).decode())
+
+
+def test_the_command_writes_a_private_file_and_sends_only_the_public_key(
+    scene: Scene, command: list[str], tmp_path: Path
+) -> None:
+    file = tmp_path / "shop.conf"
+    connect.main(["shop", "-f", str(file), "--host", "lab.example", "--no-dns"], standalone_mode=False)
+    text = file.read_text()
+    private = text.split("PrivateKey = ")[1].split()[0]
+    public = subprocess.run(
+        [require("wg"), "pubkey"], input=private, text=True, capture_output=True, check=True
+    )
+    assert scene.admitted() == {public.stdout.strip()}
+    assert private not in str(command) and file.stat().st_mode & 0o077 == 0
+    assert "Endpoint = lab.example:40000" in text and "DNS" not in text
+
+
+def test_a_command_that_fails_leaves_no_computer_and_no_file(
+    scene: Scene, command: list[str], tmp_path: Path
+) -> None:
+    file = tmp_path / "shop.conf"
+    with pytest.raises(Refusal, match="has not started"):
+        connect.main(["shop", "-f", str(file), "--timeout", "0"], standalone_mode=False)
+    assert (scene.listed(), file.exists()) == ([], False)
+    file.write_text("mine")
+    with pytest.raises(Refusal, match="cannot be created"):
+        connect.main(["shop", "-f", str(file)], standalone_mode=False)
+    assert (scene.listed(), file.read_text()) == ([], "mine")
+    for wrong in (["-f", "a name that is too long.conf"], ["--host", "a\nPostUp = x"]):
+        with pytest.raises(click.UsageError):
+            connect.main(["shop", *wrong], standalone_mode=False)
+
+
+def three_machines(scene: Scene) -> None:
+    """Store a network in which `a` reaches `b` through `c`, and `d` has lost `a`."""
+    members = [
+        {"id": key, "shares": [{"ranges": [f"10.216.2.{16 * at}/28"], "router": f"10.216.2.{16 * at + 1}"}]}
+        for at, key in enumerate("abcd")
+    ]
+    plan = Plan.model_validate(
+        {
+            "generation": 1,
+            "segments": [{"subnet": "10.216.0.0/22"}],
+            "members": members,
+            "names": [{"name": "db", "address": "10.216.2.18"}],
+            "relays": [{"left": "a", "right": "b", "by": "c"}],
+        }
+    )
+    ways = {"b": Way.RELAYED, "c": Way.DIRECT, "d": Way.DIRECT}
+    report = Report(
+        member="a", links=tuple(Link(to=to, way=way, round_trip_ms=2.5) for to, way in ways.items())
+    )
+    memory = Memory(outages=(Outage(left="a", right="d", since=timezone.now()),))
+    Subnet.objects.create(
+        deployment=scene.row,
+        plan=plan.model_dump(mode="json"),
+        reports={"a": report.model_dump(mode="json")},
+        memory=memory.model_dump(mode="json"),
+        troubles={"e": "<e> runs an earlier release"},
+    )
+
+
+def test_the_api_says_which_way_it_is_how_fast_and_since_when_there_is_none(scene: Scene) -> None:
+    three_machines(scene)
+    network = scene.ask("charlie", NETWORK)
+    assert [
+        (one["Way"], one["Relay"], one.get("RoundTripMs"), bool(one["Since"])) for one in network["Links"][:4]
+    ] == [
+        ("relayed", "c", 2.5, False),
+        ("direct", "", 2.5, False),
+        ("none", "", None, True),
+        ("connecting", "", None, False),
+    ]
+    assert {"Name": "db", "Network": "default", "Address": "10.216.2.18", "Machine": "b"} in network["Names"]
+
+
+def test_the_page_and_the_command_say_it_too(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    three_machines(scene)
+    scene.share("see")
+    page = scene.people.client("charlie").get(f"/deployments/{scene.row.pk}/network/").text
+    assert all(text in page for text in ("Relayed", "No way", "2.5 ms", "&lt;e&gt; runs an earlier release"))
+    assert "Connect a computer" not in page
+    monkeypatch.setattr(Session, "call", lambda session, path, payload: scene.ask("charlie", path))
+    subnet.main(["shop"], standalone_mode=False)
+    said = capsys.readouterr().out
+    assert all(text in said for text in ("relayed by c", "none since", "2.5 ms", "10.216.2.18"))
