@@ -77,6 +77,35 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     watcher.join(10)
 
 
+def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
+    vm_rig: VmRig, docker_client: DockerClient
+) -> None:
+    request = vm_rig.machine(expose=[])
+    started, name = vm_rig.vm.start(request), request.execution_id
+    assert (started.state, started.notes) == (State.RUNNING, ()), vm_rig.log(name)
+    wait_for(lambda: "guest is up" in vm_rig.log(name), "the guest")
+    fetch = ("timeout", "20", "wget", "-qO-", "http://alloc/")
+    assert vm_rig.run(*fetch, dns_name="other")[1] == "hello from the guest\n"
+
+    def unheard() -> int:
+        """Return how many datagrams the guest has got for ports without a listener."""
+        lines = vm_rig.inside(name, "grep", "^Udp:", "/proc/net/snmp")[0].splitlines()
+        return int(dict(zip(*map(str.split, lines), strict=True))["NoPorts"])
+
+    before = unheard()
+    with socket.socket(type=socket.SOCK_DGRAM) as sender:
+        sender.sendto(b"the very first one", (started.priv_addr, 6969))
+    wait_for(lambda: unheard() == before + 1, "the datagram")
+    assert vm_rig.vm.listening(name) == frozenset()
+
+    marks = {"label": [f"dms.node={vm_rig.node}", "dms.executor=none"]}
+    assert len(docker_client.api.containers(filters=marks)) == 1
+    vm_rig.vm.kill(name, Cause.KILLED, "by the test")
+    wait_for(lambda: not docker_client.api.containers(filters=marks), "the end of the porter")
+    vm_rig.vm.remove(name)
+    assert docker_client.api.containers(all=True, filters=marks) == []
+
+
 def emulator_is_confined(container: Container) -> None:
     """Check what QEMU could do if a guest took it over."""
     config = container.attrs["HostConfig"]

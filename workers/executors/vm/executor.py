@@ -17,9 +17,11 @@ from workers.executors.base import (
     ExecutionRequest,
     ExecutorError,
     ExternalContainer,
+    State,
     Unnamed,
 )
 from workers.executors.docker.executor import DockerExecutor
+from workers.executors.docker.names.tool import Tool
 from workers.executors.docker.network import locked
 from workers.executors.vm import image
 from workers.executors.vm.agent import Agent, AgentCommand
@@ -27,6 +29,7 @@ from workers.executors.vm.console import Console
 from workers.executors.vm.disks import demand_images
 from workers.executors.vm.firmware import uefi
 from workers.executors.vm.guest import in_container
+from workers.executors.vm.porter import Porters
 from workers.probes.kvm import group_of_kvm
 
 
@@ -58,7 +61,30 @@ class VmExecutor(DockerExecutor):
         """Start the guest, or adopt it when it exists."""
         # The engine cannot fill new volumes of a container with a read-only system.
         request = replace(request, mounts=tuple(replace(mount, new=False) for mount in request.mounts))
-        return super().start(in_container(request, kvm_group=self._kvm_group))
+        started = super().start(in_container(request, kvm_group=self._kvm_group))
+        if started.state is not State.RUNNING:
+            return started
+        if lacking := self._porters.start(request.deployment_id, self._container(request.execution_id)):
+            started = self.inspect(request.execution_id)
+            if started.state is State.RUNNING:
+                note = f"others reach only its published ports and those in expose: {lacking}"
+                return replace(started, notes=(*started.notes, note))
+        return started
+
+    def remove(self, execution_id: str) -> None:
+        """Remove the guest with its porter. Harmless when they are gone."""
+        self._porters.remove(self._container(execution_id))
+        super().remove(execution_id)
+
+    def listening(self, execution_id: str) -> frozenset[str] | None:
+        """Return the ports that the ensemble names. Any other one is open only because a neighbour has tried it."""
+        document = self._document(execution_id)
+        found = super().listening(execution_id)
+        return found & {*(document["Config"].get("ExposedPorts") or ())} if found and document else found
+
+    @cached_property
+    def _porters(self) -> Porters:
+        return Porters(self._engine, Tool(self._engine, self._node_did, self._image_lock))
 
     @cached_property
     def _kvm_group(self) -> int | None:

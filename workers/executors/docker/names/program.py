@@ -22,11 +22,12 @@ REQUEST, ACK, REPLACE, DUMP, CREATE, APPEND = 1, 4, 0x100, 0x300, 0x400, 0x800
 ERROR, DONE, NESTED = 2, 3, 0x8000
 BATCH_BEGIN, BATCH_END, TABLES, TRACKING = 16, 17, 10, 1
 NEW_TABLE, DELETE_TABLE, NEW_CHAIN, NEW_RULE, NEW_SET = 0, 2, 3, 6, 9
-PREROUTING, OUTPUT, POSTROUTING = 0, 3, 4
+PREROUTING, INPUT, OUTPUT, POSTROUTING = 0, 1, 3, 4
 DNS_PORT = struct.pack("!H", 53)
 ESTABLISHED, CLOSE_WAIT, LISTEN = 1, 8, 10
 # Members of `struct tcp_info`: unacked, last_data_sent, last_data_recv, notsent_bytes, data_segs_in and data_segs_out.
 TCP_INFO = struct.Struct("24xI16xI4xI88xI4xII")
+DROP, ACCEPT = 0, 1
 LOOK_S = 0.05
 
 Message = tuple[int, int, bytes]  # type, flags, body
@@ -147,8 +148,8 @@ def _from_link() -> bytes:
     return _step("meta", _numbered(1, 8)) + _equals(struct.pack("H", 1))  # iiftype ether
 
 
-def _drop() -> bytes:
-    return _step("immediate", _attribute(1, 0), _nested(2, _nested(2, _attribute(1, 0))))
+def _verdict(code: int) -> bytes:
+    return _step("immediate", _attribute(1, 0), _nested(2, _nested(2, _attribute(1, code))))
 
 
 def _arrives_for(address: str) -> bytes:
@@ -198,7 +199,7 @@ def relay(heirs: dict[str, str]) -> None:
     note = tcp + opens + key + _step("dynset", _numbered(flows, 1, 0, 8))
     noted = tcp + key + _step("lookup", _numbered(flows, 8))
     moves = [
-        noted + _arrives_for(address) + _address(heir) + _step("dup", _numbered(1)) + _drop()
+        noted + _arrives_for(address) + _address(heir) + _step("dup", _numbered(1)) + _verdict(DROP)
         for address, heir in heirs.items()
     ]
     described = _numbered(table, flows, 0x20, 0, 8) + _nested(9, _attribute(1, 1 << 20)) + _attribute(10, 1)
@@ -221,7 +222,7 @@ def look_up(server: str, instead_of: str) -> None:
     lookup = _step("payload", _numbered(1, 2, 2, 2)) + _equals(DNS_PORT)
     # That setting would let neighbours reach what listens on the loopback, or pose as it.
     strays = [
-        _from_link() + _step("payload", _numbered(1, 1, at, 1)) + _equals(b"\x7f") + _drop()
+        _from_link() + _step("payload", _numbered(1, 1, at, 1)) + _equals(b"\x7f") + _verdict(DROP)
         for at in (12, 16)
     ]
     chains = (
@@ -255,6 +256,19 @@ def _route_loopback(*, allowed: bool) -> None:
     for index, name in socket.if_nameindex():
         if name.startswith("eth"):
             _ask(ROUTE, [(19, ACK, struct.pack("BxHiII", 0, 0, index, 0, 0) + setting)])
+
+
+def divert(group: int) -> None:
+    """Take the first packet of each flow for which no socket listens, and give it to the reader of a log group."""
+    table = "dms_ports"
+    new = _from_link() + _step("ct", _numbered(1, 0)) + _equals(struct.pack("I", 8))
+    log = _step("log", _attribute(1, struct.pack("!H", group)), _attribute(4, struct.pack("!H", 1)))
+    rules = (
+        new + _step("meta", _numbered(1, 16)) + _equals(bytes([protocol])) + log + _verdict(DROP)
+        for protocol in (socket.IPPROTO_TCP, socket.IPPROTO_UDP)
+    )
+    heard = new + _step("socket", _numbered(0, 1)) + _verdict(ACCEPT)
+    _load(table, *_chain(table, "filter", INPUT, 0, heard, *rules))
 
 
 def _sockets(*states: int) -> Iterator[tuple[int, int, bool, dict[int, bytes]]]:
@@ -299,7 +313,7 @@ def show(files: list[str]) -> None:
 
 
 STEPS: dict[str, Callable[..., None]] = {
-    step.__name__: step for step in (balance, accept, announce, relay, look_up, drain, show)
+    step.__name__: step for step in (balance, accept, announce, relay, look_up, divert, drain, show)
 }
 
 if __name__ == "__main__":

@@ -1,0 +1,66 @@
+"""Lets the neighbours of a guest reach all its ports, and not only those that its ensemble names.
+
+A small container beside QEMU's runs `porter_program.py`. It shares that one's processes, and so ends with it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from docker.errors import APIError, NotFound
+
+from workers.executors.base import EXECUTOR, Cause, ExecutorError
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.names.tool import PYTHON, Tool
+from workers.executors.docker.rules.container import OF_CONTAINER, PASSING
+from workers.executors.vm.image import FOLDER
+
+PROGRAM: Final = Path(__file__).with_name("porter_program.py").read_text(encoding="utf-8")
+GROUP: Final = 1
+MONITOR: Final = f"/proc/1/root{FOLDER}/monitor"
+
+
+class Porters:
+    """The porters on one engine. Each has its name from the container of its guest."""
+
+    def __init__(self, engine: Engine, tool: Tool) -> None:
+        self._engine = engine
+        self._tool = tool
+
+    def start(self, deployment_id: str, guest: str) -> str:
+        """Give a running guest its porter. Return why it has none, or ""."""
+        beside = f"{OF_CONTAINER}{guest}"
+        command = [*PYTHON, PROGRAM, str(GROUP), MONITOR]
+        document = self._tool.document(deployment_id, command, NetworkMode=beside, PidMode=beside)
+        document["Labels"][EXECUTOR] = PASSING
+        document["HostConfig"]["CapAdd"] += ["SETUID", "SETGID"]
+        try:
+            self.remove(guest)  # a worker may have died while it started one
+            with self._engine.errors("forwarding the guest's ports"):
+                client = self._engine.client()
+                made = self._tool.with_image(
+                    lambda: client.create_container_from_config(document, name=_name(guest))["Id"]  # type: ignore[no-untyped-call]
+                )
+                client.start(made)
+            # A command inside the porter might never return if the guest ended meanwhile.
+            self._tool.beside(deployment_id, guest, ("divert", GROUP))
+        except ExecutorError as error:
+            with suppress(ExecutorError):
+                self.remove(guest)
+            return error.detail
+        return ""
+
+    def remove(self, guest: str) -> None:
+        """Remove a guest's porter. Harmless when it has none."""
+        with self._engine.errors("removing the guest's porter", Cause.ENGINE_UNREACHABLE), suppress(NotFound):
+            try:
+                self._engine.client().remove_container(_name(guest), force=True)
+            except APIError as error:
+                if error.status_code != 409:  # it is being removed
+                    raise
+
+
+def _name(guest: str) -> str:
+    return f"{guest}-porter"
