@@ -65,7 +65,8 @@ RULES: Final = (
     Rule(
         "sandboxes, virtual machines, builds and the other state of running workloads",
         tuple(
-            f"work/{name}" for name in ("process", "vm", "allocations", "recorded", "built", "networks.json")
+            f"work/{name}"
+            for name in ("process", "vm", "allocations", "recorded", "built", "networks.json", "subnets")
         ),
     ),
     DATABASES,

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from deployments.allocation.rules.names import Layout, Naming
+from deployments.ensemble.members.container import KEEP
 from deployments.ensemble.members.networks import Network, attachments_of
 from deployments.subnet.rules.wire import Member, Plan, Report, Segment, Share, Way
 from tests.integration.docker_rig import Rig, wait_for
@@ -274,6 +275,24 @@ def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: t
     assert within(neighbour.pid, fetch) == ""
     within(found.pid, "nft delete table ip dms_lookups")  # the control
     assert within(neighbour.pid, fetch) == "web"
+
+
+@pytest.mark.long
+def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tuple[Node, Node]) -> None:
+    _, right = nodes
+    right.join(planned(nodes, {"": SUBNET}))
+    kept = right.request("sleep", "600", params={KEEP: True}, naming=Naming("alloc", ("alloc",)))
+    with right.machine.inside.entered():
+        right.docker.start(kept)
+        right.docker.stop(kept.execution_id, 0)
+        right.docker.remove_deployment(right.deployment, [kept.allocation_id])
+        assert right.docker.joined() == []
+        again = right.docker.start(replace(kept, execution_id="again", attempt=2)).execution_id
+    (container,) = right.containers()
+    assert container["Labels"]["dms.execution"] == kept.execution_id
+    for deployment in right.docker.joined():
+        right.docker.leave(deployment)
+    assert right.page(again, INTERNET_NAME) == "internet"
 
 
 def test_only_nodes_on_one_engine_have_the_same_digest(nodes: tuple[Node, Node], tmp_path: Path) -> None:

@@ -77,6 +77,7 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     watcher.join(10)
 
 
+@pytest.mark.long
 def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
     vm_rig: VmRig, docker_client: DockerClient
 ) -> None:

@@ -47,7 +47,10 @@ def deployments_here() -> list[str]:
 def follow(deployment_id: str) -> None:
     """Report the changed names of a deployment at once, so that they arrive before the news that an instance is up."""
     if Router.objects.filter(deployment=deployment_id, node=local_ids()[0]).exists():
-        keep(deployment_id)
+        try:
+            keep(deployment_id)
+        except OSError as error:  # a full disk must not prevent the stop that may free it
+            logger.warning("the private network of %s: %s; trying again later", deployment_id, error)
 
 
 def keep(deployment_id: str) -> bool:

@@ -69,7 +69,7 @@ from workers.executors.docker.rules import container as spec
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.healthcheck import image_check
 from workers.executors.docker.rules.limits import LIMITS
-from workers.executors.docker.rules.seat import Seat
+from workers.executors.docker.rules.seat import RESOLVER, Seat
 from workers.executors.docker.starting import volumes
 from workers.executors.docker.starting.prepared import Preparations
 from workers.executors.docker.starting.resuming import Resumptions
@@ -170,6 +170,8 @@ class DockerExecutor(Defaults):
             self._resumptions.of(self._container(request.execution_id)) is None
         ):  # else it has the image that it had
             request.ran(request.image)
+        elif RESOLVER in (self._document(request.execution_id) or {}).get("Config", {}).get("Labels", ()):
+            self._memberships.recall(request.network_of or request.deployment_id)
         self._preparations.started(request)
         with self._hooks.failing(request.execution_id, self.kill):
             self._hooks.after_start(request)

@@ -142,9 +142,14 @@ class Memberships:
         """Return the deployments with a router, and note those that the node has forgotten, as after a restore."""
         found = self._routers.deployments()
         for deployment_id in set(found) - set(self.deployments()):
-            with self._turn(deployment_id):
-                self._store(deployment_id, left=True)
+            self.recall(deployment_id)
         return list(found)
+
+    def recall(self, deployment_id: str) -> None:
+        """Note that a router or a container is left from an earlier membership, so that `leave` looks after it."""
+        with self._turn(deployment_id):
+            if self._parts.stored(deployment_id) is None:
+                self._store(deployment_id, left=True)
 
     def _turn(self, deployment_id: str) -> AbstractContextManager[None]:
         return locked(self._locks / f"subnet-{deployment_id[:1]}.lock")  # deployments share 16 locks
