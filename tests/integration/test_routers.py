@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from deployments.subnet.rules.wire import Endpoint, Forward, Name, Way
+from deployments.subnet.rules.wire import Endpoint, Forward, Member, Name, Segment, Share, Way
 from dmsweb.testbed.shell import run
 from tests.support.routers import Guest, Mesh, echoed, fetched, mesh, namespace_of, reached
 from tests.support.world import BEYOND, INTERNET, INTERNET_NAME, World, world
@@ -162,6 +162,25 @@ def test_an_endpoint_that_another_site_names_gets_only_handshakes(rig):
     rig.mesh.linked(Way.NONE)
     rig.world.heal()
     rig.mesh.linked()
+
+
+def test_an_address_that_has_led_into_the_tunnel_never_leads_to_the_local_network(rig):
+    public = rig.mesh.sides[0]
+    plan, printer = rig.mesh.plan(), IPv4Address(BEYOND[1])
+    share = Share(segment="far", ranges=(IPv4Network(printer),), router=printer)
+    third = Member(id="third", shares=(share,), public_key="A" * 41 + "EE=")
+    segments = (*plan.segments, Segment(key="far", subnet=IPv4Network((printer, 24), strict=False)))
+
+    def way() -> str:
+        return rig.mesh.router(public).exec_run(["ip", "route", "get", str(printer)]).output.decode()
+
+    assert " via " in way()
+    rig.mesh.apply_at(
+        public, plan.model_copy(update={"segments": segments, "members": (*plan.members, third)})
+    )
+    assert " dev wg0 " in way()
+    rig.mesh.apply_at(public, plan)
+    assert "No route to host" in way()
 
 
 def opened(router) -> None:

@@ -32,10 +32,15 @@ tunnel_start() {
 }
 
 load_tunnel() {
-    read -r port mtu table whole mark <now/tunnel
-    wg set wg0 private-key now/key listen-port "$port" && iproute link set wg0 mtu "$mtu" up || return
-    for priority in 99 100; do iproute rule delete priority $priority 2>/dev/null; done
-    iproute rule add priority 99 fwmark "$mark" table "$whole" && iproute rule add priority 100 table "$table"
+    read -r port mtu gateway group <now/tunnel
+    outside=$(iproute -o route get "$gateway" | sed 's/.* dev \([^ ]*\).*/\1/')
+    iproute link set dev "$outside" group "$group" || return
+    wg set wg0 private-key now/key listen-port "$port" && iproute link set wg0 mtu "$mtu" up
+}
+
+load_tables() {
+    sed 's/^/rule delete /' now/tables | iproute -force -batch - 2>/dev/null
+    sed 's/^/rule add /' now/tables | iproute -batch -
 }
 
 load_bridges() {
@@ -51,7 +56,7 @@ load_bridges() {
 load_rules() { nft -f now/rules; }
 
 load_routes() {
-    only_in loaded/routes now/routes | sed 's/ / delete /' | iproute -force -batch - 2>/dev/null
+    only_in loaded/routes now/routes | grep -v unreachable | sed 's/ / delete /' | iproute -force -batch - 2>/dev/null
     sed 's/ / replace /' now/routes | iproute -batch -
 }
 
@@ -90,7 +95,7 @@ names_serve() {
 
 load() {
     [ -d /sys/class/net/wg0 ] || tunnel_start || return
-    for part in tunnel bridges rules routes announced peers; do
+    for part in tunnel tables bridges rules routes announced peers; do
         changed "$part" || continue
         "load_$part" && cp "now/$part" "loaded/$part" || return
     done

@@ -16,6 +16,7 @@ from workers.executors.docker.router.rules.names import View
 TUNNEL: Final = "wg0"
 # A relayed datagram arrives at this port, because the relaying router does not know the receiver's own.
 RELAYED_PORT: Final = 1023
+OUTSIDE_GROUP: Final = 255
 TCP_HEADERS: Final = 40
 FROM_TUNNEL, TO_TUNNEL = f'iifname "{TUNNEL}"', f'oifname "{TUNNEL}"'
 # The marks of packets that the router relays, and of those that it must not cut.
@@ -89,8 +90,9 @@ def _target(layout: Layout, views: Sequence[View]) -> Iterator[str]:
 
 def _input(layout: Layout) -> Iterator[str]:
     yield 'iifname "lo" accept'
-    # The group 0 holds the tunnel and the interface of the encrypted side.
-    yield f"iifgroup 0 udp dport {layout.place.port} accept"
+    # WireGuard answers wherever a peer's datagram seems to come from. So it takes none out of a bridge.
+    for way in (f"iifgroup {OUTSIDE_GROUP}", FROM_TUNNEL):
+        yield f"{way} udp dport {layout.place.port} accept"
     yield "ct state established,related accept"
     yield f"{FROM_TUNNEL} icmp type echo-request accept"
     for seat in layout.seats:
@@ -122,7 +124,7 @@ def _forward(layout: Layout) -> Iterator[str]:
 def _output(layout: Layout) -> Iterator[str]:
     yield "icmp type redirect drop"
     yield f'oifname {{ "lo", "{TUNNEL}" }} accept'
-    yield f"oifgroup 0 udp sport {layout.place.port} accept"
+    yield f"oifgroup {OUTSIDE_GROUP} udp sport {layout.place.port} accept"
     # The engine asks the machine's name servers from within the container.
     yield f"ct direction original {DNS} accept"
     for number, seat in _bridged(layout):

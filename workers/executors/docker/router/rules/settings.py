@@ -22,6 +22,16 @@ RELAYED_MTU: Final = MTU + 60
 OUTSIDE_MTU: Final = 1420
 # The engine refuses to connect a bridge if the main table has a route into its subnet.
 TABLE, WHOLE_TABLE = 100, 99
+# This table keeps all addresses that have ever led into the tunnel. A peer may have sent a relayed datagram from one,
+# and its session would follow that address into the machine's own network.
+FORMER_TABLE: Final = 102
+# The order in which the router asks the tables. The main one counts first without its default route.
+TABLES: Final = (
+    f"priority 99 fwmark {packets.WHOLE} table {WHOLE_TABLE}",
+    f"priority 100 table {TABLE}",
+    "priority 101 table main suppress_prefixlength 0",
+    f"priority 102 table {FORMER_TABLE}",
+)
 NOTHING: Final = "-"
 ROUND_TRIP_MAX_MS: Final = 60_000
 
@@ -31,7 +41,8 @@ def files(layout: Layout, private_key: str, known: Sequence[Name], askers: names
     views = names.views_of(layout, askers)
     return {
         "key": f"{private_key}\n",
-        "tunnel": f"{layout.place.port} {BRIDGE_MTU} {TABLE} {WHOLE_TABLE} {packets.WHOLE}\n",
+        "tunnel": f"{layout.place.port} {BRIDGE_MTU} {layout.place.outside.gateway} {packets.OUTSIDE_GROUP}\n",
+        "tables": _lines(TABLES),
         "bridges": _lines(_bridges(layout)),
         "rules": packets.ruleset(layout, views),
         "routes": _lines(_routes(layout)),
@@ -83,6 +94,7 @@ def _routes(layout: Layout) -> Iterator[str]:
     old = [IPv4Network(forward.old) for forward in layout.forwards]
     for network in collapse_addresses([*far, *old]):
         yield f"route {network} dev {packets.TUNNEL} table {WHOLE_TABLE}"
+        yield f"route unreachable {network} table {FORMER_TABLE}"
         if network not in routers:
             yield f"route {network} {into} mtu lock {MTU}"
     for network in sorted(routers):
