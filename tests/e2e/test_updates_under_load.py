@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.metadata
 import json
 import threading
 import time
@@ -20,57 +19,31 @@ import pytest
 import yaml
 
 from tests.e2e.working import onboard_when_free
-from tests.support import postgres_image, shop
+from tests.support import shop_images
 from tests.support.engine import client
 from tests.support.services import wait_for
+from tests.support.shop_images import BASE, DATABASE, POSTGRES
 from tests.support.site import Site, running_site
-from tests.support.web_service import web_layer
 from workers.executors.base import LABEL
-from workers.executors.docker.images.base_files import libraries
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("updates_under_load"), pytest.mark.timeout(1800)]
 UPDATES = 20
 REQUESTS_PER_S = 50
 WAIT_S = 300
-PACKAGES = (
-    "flask",
-    "werkzeug",
-    "jinja2",
-    "markupsafe",
-    "itsdangerous",
-    "blinker",
-    "psycopg",
-    "psycopg-binary",
-)
-BASE, DATABASE = "dms-test/shop:1", "dms-test/shop-postgres:1"
 DOCKERFILE = f"""FROM {BASE}
 ENV PYTHONPATH=/opt/lib VERSION={{version}}
 {{step}}
 EXPOSE 8000
 CMD ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0", "--no-access-log"]
 """
-POSTGRES = (
-    "initdb --username=postgres --no-locale --no-sync && echo host all all all trust >>$$PGDATA/pg_hba.conf && "
-    "exec postgres -k /tmp -h 0.0.0.0 -c shared_buffers=8MB -c jit=off"
-)
 HEALTH = ["CMD", "wget", "-qO-", "http://127.0.0.1:8000/health"]
 
 
 @pytest.fixture(scope="module")
 def images() -> Iterator[None]:
     """Flask with psycopg, and PostgreSQL, both from this machine's own files."""
-    layer = web_layer(shop.__file__)
-    for name in PACKAGES:
-        files = {one: Path(str(one.locate())) for one in importlib.metadata.files(name) or ()}
-        kept = {one: path for one, path in files.items() if one.parts[0] != ".." and one.suffix != ".pyc"}
-        for one, path in kept.items():
-            layer.copy(path, f"opt/lib/{one}")
-        for library in libraries(path for path in kept.values() if path.suffix == ".so"):
-            if ".." not in library.parts:  # the package has brought the others
-                layer.copy(library)
     with closing(client()) as engine:
-        engine.api.import_image_from_data(layer.tar(), *BASE.split(":"))
-        postgres_image.build(engine, DATABASE)
+        shop_images.give(engine)
         yield
         for image in (BASE, DATABASE):
             engine.images.remove(image, force=True)

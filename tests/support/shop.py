@@ -43,3 +43,9 @@ def order(number: int) -> str:
     with database() as connection:
         connection.execute("insert into orders values (%s)", [number])
     return os.environ["VERSION"]
+
+
+@app.get("/orders")
+def orders() -> list[int]:
+    with database() as connection:
+        return [number for (number,) in connection.execute("select number from orders")]

@@ -1,0 +1,193 @@
+"""A web application and its PostgreSQL run from one compose file on two sites, one behind NAT, whatever breaks.
+
+The tests share one deployment and run in order. The last one ends it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import docker
+import httpx
+import pytest
+import yaml
+
+from tests.integration.test_across import peer_of, status, where
+from tests.support import shop_images
+from tests.support.remains import private_keys, remains, routers
+from tests.support.require import require
+from tests.support.services import wait_for
+from tests.support.testbed import Bed, BedSite, made
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+PORT = 20080
+WAIT_S = 240
+SERVES = ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0"]
+CHECK = {"interval": "30s", "timeout": "10s", "start_period": "2m", "start_interval": "1s"}
+NUMBERS = count()
+
+
+@dataclass
+class Shop:
+    """The deployment. The application is on the first site, and the database begins on the second."""
+
+    bed: Bed
+    folder: Path
+    key: str = ""
+    version: str = ""
+    # The orders that the application has confirmed.
+    confirmed: set[int] = field(default_factory=set)
+    keys: set[str] = field(default_factory=set)
+
+    @property
+    def home(self) -> BedSite:
+        return self.bed.sites[0]
+
+    def apply(self, version: str) -> Any:
+        usual = {"mem_limit": "256m", "restart": "always"}
+        db = {
+            "image": shop_images.DATABASE,
+            "command": ["sh", "-c", shop_images.POSTGRES],
+            "volumes": ["data:/var/lib/postgresql/data"],
+            "healthcheck": {"test": ["CMD", "pg_isready", "-h", "127.0.0.1"], **CHECK},
+            "x-dms": {"node": "back", "peer": peer_of(self.bed.sites[1])},
+        }
+        web = {
+            "image": shop_images.BASE,
+            "command": SERVES,
+            "environment": {"PYTHONPATH": "/opt/lib", "VERSION": version, "PGCONNECT_TIMEOUT": "5"},
+            "ports": [f"{PORT}:8000"],
+            "depends_on": {"db": {"condition": "service_healthy"}},
+            "healthcheck": {"test": ["CMD", "wget", "-qO-", "http://127.0.0.1:8000/health"], **CHECK},
+            "x-dms": {"node": "front", "peer": peer_of(self.home)},
+        }
+        tree = {"name": "shop", "services": {"db": db | usual, "web": web | usual}, "volumes": {"data": {}}}
+        (file := self.folder / "compose.yaml").write_text(yaml.safe_dump(tree))
+        self.version = version
+        return self.home.json("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
+
+    def ask(self, method: str, path: str) -> httpx.Response | None:
+        try:
+            answer = httpx.request(method, f"http://{self.home.address}:{PORT}{path}", trust_env=False)
+        except httpx.HTTPError:
+            return None
+        return answer if answer.is_success else None
+
+    def takes_an_order(self) -> bool:
+        answer = self.ask("POST", f"/orders/{(number := next(NUMBERS))}")
+        if answer is not None:
+            self.confirmed.add(number)
+        return answer is not None and answer.text == self.version
+
+    def works(self) -> None:
+        """Wait until it takes an order, and check that it has all earlier ones."""
+        try:
+            wait_for(self.takes_an_order, what="an order", timeout_s=WAIT_S, every_s=0.5)
+        except AssertionError as fault:
+            raise AssertionError(f"{fault}\n{self.timeline()}") from None
+        listed = wait_for(lambda: self.ask("GET", "/orders"), what="the list of orders")
+        assert listed is not None
+        assert set(listed.json()) >= self.confirmed
+        wait_for(lambda: status(self.home, self.key) == "Running", what="Running", timeout_s=WAIT_S)
+        self.keys |= {key for site in self.bed.sites for key in private_keys(site)}
+
+    def timeline(self) -> str:
+        return self.home.cli("events", self.key).stdout
+
+
+@pytest.fixture(scope="module")
+def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
+    for program in ("nft", "wg", "wireguard_go", "dnsmasq"):
+        require(program)
+    with made("--nodes", "3", "--lans", "--nat", "site2", "--nat", "site3") as bed:
+        for site in bed.sites:
+            with closing(docker.DockerClient(site.docker, timeout=WAIT_S)) as engine:
+                shop_images.give(engine)
+        running = Shop(bed, tmp_path_factory.mktemp("shop"))
+        running.apply("1")
+        running.key = running.home.json("show", "shop")["id"]
+        yield running
+
+
+def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> None:
+    first, second, _ = shop.bed.sites
+    assert where(first, shop.key) == {"front": peer_of(first), "back": peer_of(second)}
+    shop.works()
+    assert [len(routers(site)) for site in shop.bed.sites] == [1, 1, 0]
+
+
+@pytest.mark.parametrize("number", [0, 1])
+def test_it_answers_again_after_a_router_was_killed(shop: Shop, number: int) -> None:
+    site = shop.bed.sites[number]
+    with closing(docker.APIClient(site.docker)) as engine:
+        (router,) = routers(site)
+        engine.kill(router)
+    shop.works()
+
+
+@pytest.mark.parametrize("what", ["--engine", "--machine"])
+@pytest.mark.parametrize("name", ["site1", "site2"])
+def test_it_answers_again_after_an_engine_or_a_machine_was_killed(shop: Shop, name: str, what: str) -> None:
+    shop.bed.cli("kill", name, what)
+    shop.bed.cli("start", name)
+    shop.works()
+
+
+def test_the_timeline_names_a_cut_link_and_it_answers_again_afterwards(shop: Shop) -> None:
+    def told() -> int:
+        return shop.timeline().lower().count("no way")
+
+    before = told()
+    shop.bed.cli("partition", "site1|site2")
+    try:
+        assert not shop.takes_an_order()
+        wait_for(lambda: told() > before, what="a line about the link", timeout_s=90)
+    finally:
+        shop.bed.cli("heal")
+    shop.works()
+
+
+@pytest.mark.parametrize("number", [1, 0])
+def test_it_answers_again_after_an_address_has_changed(shop: Shop, number: int) -> None:
+    shop.bed.readdress(shop.bed.sites[number])
+    shop.works()
+
+
+def test_a_new_version_of_the_application_finds_the_database(shop: Shop) -> None:
+    shop.apply("2")
+    shop.works()
+
+
+def test_the_application_follows_its_database_to_another_site(shop: Shop) -> None:
+    first, second, third = shop.bed.sites
+    first.cli("move", shop.key, "--only", "back", "--to", third.did, "--wait", timeout_s=2 * WAIT_S)
+    assert where(first, shop.key)["back"] == peer_of(third)
+    shop.works()
+    wait_for(lambda: not routers(second), what="the end of the router that is not needed", timeout_s=WAIT_S)
+
+
+def test_nothing_is_left_after_the_end(shop: Shop) -> None:
+    assert shop.keys
+    # The control: the search sees each kind while the deployment runs.
+    assert {"containers", "networks", "rules", "ports"} <= set(remains(shop.home, shop.keys))
+    (planted := shop.home.home / "planted").write_text(min(shop.keys))
+    assert str(planted) in remains(shop.home, shop.keys)["keys"]
+    planted.unlink()
+
+    shop.home.cli("rm", shop.key, "--force", timeout_s=WAIT_S)
+    for site in shop.bed.sites:
+        wait_for(partial(runs_nothing, site, shop.key), what=f"the end on {site.name}", timeout_s=WAIT_S)
+    for site in shop.bed.sites:
+        site.cli("down")
+    assert [remains(site, shop.keys) for site in shop.bed.sites] == [{}, {}, {}]
+
+
+def runs_nothing(site: BedSite, key: str) -> bool:
+    with closing(docker.APIClient(site.docker)) as engine:
+        return not routers(site) and not engine.containers(filters={"label": f"dms.deployment={key}"})
