@@ -70,7 +70,7 @@ def _workload(site: Site) -> End:
 def _router_mb(site: Site) -> float:
     """Return the memory of a router as `docker stats` counts it."""
     with closing(docker.APIClient(site.docker)) as engine:
-        memory = engine.stats(_container(site, "router")["Id"], stream=False)["memory_stats"]
+        memory = engine.stats(_container(site, "executor=router")["Id"], stream=False)["memory_stats"]
     unused = memory["stats"].get("total_inactive_file", memory["stats"].get("inactive_file", 0))
     return float(memory["usage"] - unused) / 1e6
 

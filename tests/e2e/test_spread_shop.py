@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any
 
 import docker
 import httpx
@@ -24,6 +23,7 @@ from tests.support.remains import private_keys, remains, routers
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
+from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 PORT = 20080
@@ -49,7 +49,7 @@ class Shop:
     def home(self) -> BedSite:
         return self.bed.sites[0]
 
-    def apply(self, version: str) -> Any:
+    def apply(self, version: str) -> None:
         usual = {"mem_limit": "256m", "restart": "always"}
         db = {
             "image": shop_images.DATABASE,
@@ -70,7 +70,8 @@ class Shop:
         tree = {"name": "shop", "services": {"db": db | usual, "web": web | usual}, "volumes": {"data": {}}}
         (file := self.folder / "compose.yaml").write_text(yaml.safe_dump(tree))
         self.version = version
-        return self.home.json("apply", "-f", str(file), "--wait", timeout_s=WAIT_S)
+        self.home.cli("apply", "-f", str(file), "--wait", "--timeout", "120", timeout_s=WAIT_S)
+        self.key = self.home.json("show", "shop")["id"]
 
     def ask(self, method: str, path: str) -> httpx.Response | None:
         try:
@@ -98,7 +99,7 @@ class Shop:
         self.keys |= {key for site in self.bed.sites for key in private_keys(site)}
 
     def timeline(self) -> str:
-        return self.home.cli("events", self.key).stdout
+        return self.home.cli("get", "events", self.key, "-o", "wide").stdout
 
 
 @pytest.fixture(scope="module")
@@ -109,14 +110,12 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
         for site in bed.sites:
             with closing(docker.DockerClient(site.docker, timeout=WAIT_S)) as engine:
                 shop_images.give(engine)
-        running = Shop(bed, tmp_path_factory.mktemp("shop"))
-        running.apply("1")
-        running.key = running.home.json("show", "shop")["id"]
-        yield running
+        yield Shop(bed, tmp_path_factory.mktemp("shop"))
 
 
 def test_the_application_finds_its_database_behind_nat_by_name(shop: Shop) -> None:
     first, second, _ = shop.bed.sites
+    shop.apply("1")
     assert where(first, shop.key) == {"front": peer_of(first), "back": peer_of(second)}
     shop.works()
     assert [len(routers(site)) for site in shop.bed.sites] == [1, 1, 0]
@@ -190,4 +189,4 @@ def test_nothing_is_left_after_the_end(shop: Shop) -> None:
 
 def runs_nothing(site: BedSite, key: str) -> bool:
     with closing(docker.APIClient(site.docker)) as engine:
-        return not routers(site) and not engine.containers(filters={"label": f"dms.deployment={key}"})
+        return not routers(site) and not engine.containers(filters={"label": f"{LABEL}.deployment={key}"})

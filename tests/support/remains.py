@@ -18,7 +18,7 @@ ENGINES_OWN = ("bridge", "host", "none")
 def routers(site: BedSite) -> list[str]:
     """Return the ids of the running routers on a machine."""
     with closing(docker.APIClient(site.docker)) as engine:
-        return [one["Id"] for one in engine.containers(filters={"label": f"{LABEL}.router"})]
+        return [one["Id"] for one in engine.containers(filters={"label": f"{LABEL}.executor=router"})]
 
 
 def private_keys(site: BedSite) -> set[str]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import containers, gpu, host, identity, machines, network, sandbox
+from dmsweb.launch.doctor import containers, gpu, host, identity, machines, network, programs, sandbox
 from dmsweb.launch.doctor.check import Check
 
 
@@ -27,6 +27,7 @@ def examine(home: Home, *, port: int | None = None) -> list[Check]:
         containers.limits,
         containers.networks,
         containers.abilities,
+        programs.for_networks,
         sandbox.user_namespaces,
         sandbox.sandbox,
         machines.emulator,

@@ -14,7 +14,7 @@ from typing import ClassVar
 import pytest
 
 from dmsweb.home import Home
-from dmsweb.launch.doctor import containers, examine, gpu, host, identity, sandbox
+from dmsweb.launch.doctor import containers, examine, gpu, host, identity, programs, sandbox
 from dmsweb.launch.doctor.check import tried
 from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
@@ -23,7 +23,7 @@ from tests.support.require import ROOT, require
 from workers.executors.process import cgroups, namespaces
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "clock", "proxy", "docker"]
-NAMES += ["user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]
+NAMES += ["network_programs", "user_namespaces", "sandbox", "vm", "gpu", "libp2p", "oidc"]
 
 
 def test_every_check_has_its_members(tmp_path: Path) -> None:
@@ -34,6 +34,21 @@ def test_every_check_has_its_members(tmp_path: Path) -> None:
         assert set(check.document()) >= {"name", "ok", "detail", "cost", "hint"}
         assert check.detail
         assert check.ok or (check.cost and check.hint)
+
+
+@pytest.mark.parametrize(("program", "package"), [("nft", "nftables"), ("dnsmasq", "dnsmasq-base")])
+def test_a_missing_network_program_is_named_with_its_package(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, program: str, package: str
+) -> None:
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(programs, "ADMINISTRATORS", str(tmp_path))
+    for name in (*programs.ROUTER, programs.CARRIER):
+        (tmp_path / name).touch(0o755)
+    assert programs.for_networks().ok
+    (tmp_path / program).unlink()
+    check = programs.for_networks()
+    assert (check.ok, check.hint) == (False, f"apt-get install {package}")
+    assert ("no firewall" in check.cost) is (program == "nft")
 
 
 def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
