@@ -1,0 +1,38 @@
+"""Two sites use the engine of one machine, and each has routers there."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.routers import mesh, reached
+from tests.support.world import world
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.router.routers import Routers
+
+
+@pytest.mark.long
+def test_the_routers_of_two_sites_on_one_machine_keep_apart(tmp_path: Path) -> None:
+    with (
+        world("", "cone") as made,
+        mesh(made.machines, tmp_path) as first,
+        mesh(made.machines, tmp_path, {"": "10.216.8.0/22"}) as second,
+    ):
+        shared = second.sides[0]
+        engine = Engine({"DOCKER_HOST": shared.machine.docker_host})
+        shared.routers = Routers(engine, "did:key:another", tmp_path / "another")
+        (near, far), (other_near, other_far) = (
+            [one.guest(side, side.id) for side in one.sides] for one in (first, second)
+        )
+        targets = {"first": near.address, "second": other_near.address}
+        try:
+            first.linked()
+            second.linked()
+            assert reached(far.inside, targets) == {"first"}
+            assert reached(other_far.inside, targets) == {"second"}
+            assert shared.routers.deployments() == [second.id]
+        finally:
+            shared.routers.remove(second.id)
+        assert reached(other_far.inside, targets) == set()
+        assert reached(far.inside, targets) == {"first"}
