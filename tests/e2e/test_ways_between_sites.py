@@ -58,7 +58,8 @@ def deployed(bed: Bed, home: BedSite, folder: Path, word: str) -> Iterator[Pair]
     tree = {
         "version": "V1",
         "allocations": {
-            name: WEB | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", serves.format(f"{word} {name}")]}}
+            name: WEB
+            | {"execution": WEB["execution"] | {"cmd": ["sh", "-c", serves.format(f"{word} {name}")]}}
             for name in places
         },
         "nodes": {name: {"allocations": [name], "peer": peer_of(site)} for name, site in places.items()},

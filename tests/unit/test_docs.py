@@ -109,8 +109,10 @@ def test_the_code_reads_each_listed_variable() -> None:
 
 def test_named_tests_exist() -> None:
     named = {name for page in PAGES for name in re.findall(r"\btest_\w+", page.read_text(encoding="utf-8"))}
-    files = {path.stem for path in (ROOT / "tests").rglob("test_*.py")}
-    assert sorted(named - files) == []
+    files = list((ROOT / "tests").rglob("test_*.py"))
+    texts = (path.read_text(encoding="utf-8") for path in files)
+    functions = {name for text in texts for name in re.findall(r"^def (test_\w+)", text, re.MULTILINE)}
+    assert sorted(named - functions - {path.stem for path in files}) == []
 
 
 def test_sentences_about_the_code_name_their_subject() -> None:
