@@ -1,0 +1,119 @@
+"""Compose projects and groups over several sites start in their order, or together. The engines are the judge."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import pytest
+
+from tests.integration.test_across import peer_of, status
+from tests.integration.test_across_changes import PATIENCE_S, containers, places
+from tests.integration.test_across_updates import bed as bed
+from tests.support.history import Run, runs_on
+from tests.support.services import wait_for
+from tests.support.testbed import Bed
+from workers.executors.base import LABEL
+
+pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900), pytest.mark.long]
+CHAIN = """
+name: chain
+services:
+  first:
+    image: dms.local/base:1
+    command: [sleep, "2"]
+    x-dms: {{peer: {0}}}
+  second:
+    image: dms.local/base:1
+    command: [sh, -c, "trap exit TERM; rm -f /tmp/up; sleep 3; touch /tmp/up; sleep 900 & wait"]
+    healthcheck: {{test: [CMD, test, -e, /tmp/up], interval: 1s, retries: 60}}
+    depends_on: {{first: {{condition: service_completed_successfully}}}}
+    x-dms: {{peer: {1}}}
+  third:
+    image: dms.local/base:1
+    command: [sh, -c, "trap exit TERM; sleep 900 & wait"]
+    depends_on: {{second: {{condition: service_healthy}}}}
+    x-dms: {{peer: {2}}}
+"""
+GROUP = """
+name: group
+services:
+  work:
+    image: dms.local/base:1
+    command: [sh, -c, "trap exit TERM; echo rank $$DMS_RANK of $$DMS_GROUP_SIZE >> /data/runs; sleep 900 & wait"]
+    volumes: ["data:/data"]
+    restart: always
+    scale: 2
+    x-dms: {spread: true, group: true}
+volumes: {data: {}}
+"""
+
+
+def deployed(bed: Bed, folder: Path, text: str) -> str:
+    (folder / "compose.yaml").write_text(text)
+    file = str(folder / "compose.yaml")
+    return str(bed.sites[0].json("deploy", "-f", file, "--wait", timeout_s=2 * PATIENCE_S)["id"])
+
+
+def runs_since(bed: Bed, since_s: float) -> list[Run]:
+    return sorted(
+        run for site in bed.sites for run in runs_on(site.docker, since_s, time.time(), f"{LABEL}.allocation")
+    )
+
+
+@pytest.mark.parametrize("sites", [(1, 0, 2), (2, 1, 0)])
+def test_depends_on_holds_between_sites_at_each_start(
+    bed: Bed, tmp_path: Path, sites: tuple[int, ...]
+) -> None:
+    began, one = time.time(), bed.sites[0]
+    key = deployed(bed, tmp_path, CHAIN.format(*(peer_of(bed.sites[number]) for number in sites)))
+    first, second, third = runs_since(bed, began)
+    assert [run.engine for run in (first, second, third)] == [bed.sites[number].docker for number in sites]
+    assert first.until < second.since < third.since - 3e9
+
+    one.cli("stop", key)
+    wait_for(lambda: status(one, key) == "Completed", what="the stop", timeout_s=PATIENCE_S)
+    began = time.time()
+    one.cli("start", key)
+    wait_for(lambda: len(containers(bed, key)) == 2, what="both services", timeout_s=PATIENCE_S)
+    second, third = runs_since(bed, began)
+    assert second.allocation.endswith(".second") and second.since < third.since - 3e9
+
+
+def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> None:
+    began, one = time.time(), bed.sites[0]
+    key = deployed(bed, tmp_path, GROUP)
+    homes = places(bed, key)
+    assert len({site for (site,) in homes.values()}) == 2
+
+    def anew(size: int, *command: str) -> None:
+        """Run a command, or kill a copy, and wait for the next run of the group."""
+        before = containers(bed, key)
+        if command:
+            one.cli(*command, timeout_s=2 * PATIENCE_S)
+        else:
+            name, container, _ = max(found for (found,) in before.values())
+            (site,) = (site for site in bed.sites if site.name == name)
+            site.within("docker", "-H", site.docker, "kill", container)
+
+        def replaced() -> bool:
+            now = containers(bed, key)
+            fresh = len(now) == size and all(now[name] != before.get(name) for name in now)
+            return fresh and status(one, key) == "Running"
+
+        wait_for(replaced, what=f"a new run after {command or 'a kill'}", timeout_s=PATIENCE_S)
+
+    anew(2)
+    anew(2, "restart", key, "work-2")
+    assert places(bed, key) == homes
+    (free,) = (site for site in bed.sites if [site.name] not in homes.values())
+    anew(2, "move", key, "--only", "work-2", "--to", peer_of(free))
+    assert places(bed, key) == homes | {"work-2": [free.name]}
+    anew(3, "scale", key, "work=3")
+    told = one.cli("exec", key, "work-2", "--", "cat", "/data/runs").stdout.splitlines()
+    assert told == ["rank 1 of 2"] * 4 + ["rank 1 of 3"]
+
+    runs = runs_since(bed, began)
+    assert len(runs) == 11
+    for number in (2, 4, 6, 8):
+        assert max(run.until for run in runs[:number]) < runs[number].since
