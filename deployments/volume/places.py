@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Reason
 from deployments.bids.rules.request import Requested, RequestedNode
 from deployments.bids.services.bidding import location_reasons
 from deployments.bids.services.predecessors import claimant_of
+from deployments.ensemble.copies import services_of
 from deployments.ensemble.document import volumes_of
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.models import Allocation, BidRequest, Deployment
@@ -122,7 +123,7 @@ def places_of(
     found = found.filter(incoming_at=None)
     rows = list(found.select_related("node").order_by(F("mounted_at").desc(nulls_last=True), "pk"))
     rows += _about_to_begin(owner, wanted - {row.name for row in rows})
-    places = {}
+    places, further = {}, _further_copies(ensemble)
     for name, spec in ensemble.nodes.items():
         copies: dict[str, list[Volume]] = {}
         for row in rows:
@@ -134,9 +135,23 @@ def places_of(
             elif sum(volume in names for names in mounted.values()) > 1:
                 # Ensemble nodes that mount one name on different machines each return to their own copy.
                 own = [row for row in listed if row.last_allocation.partition("_")[2].startswith(f"{name}.")]
-                copies[volume] = own or listed
-        places[name] = Place(spec, copies)
+                own = own or _shared_before(key, name, listed)
+                copies[volume] = own or ([] if name in further else listed)
+        places[name] = Place(spec, {volume: listed for volume, listed in copies.items() if listed})
     return places
+
+
+def _further_copies(ensemble: Ensemble) -> set[str]:
+    """Return the ensemble nodes that `spread` has made. Their volumes begin empty."""
+    firsts = {copies[0].name for copies in services_of(ensemble).values()}
+    return {name for name, node in ensemble.nodes.items() if firsts.isdisjoint(node.allocations)}
+
+
+def _shared_before(key: str, node: str, listed: Sequence[Volume]) -> list[Volume]:
+    """Return the copy of a volume on the machine where an ensemble node ran last. Another may have used it since."""
+    ran = Allocation.objects.filter(deployment=key, ensemble_node=node, started_at__isnull=False)
+    last = ran.order_by("-round").values_list("node", flat=True).first() if key else None
+    return [row for row in listed if row.node_id == last]
 
 
 def _about_to_begin(owner: Identity, names: set[str]) -> list[Volume]:

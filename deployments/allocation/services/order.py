@@ -12,12 +12,17 @@ from django.db.models import F, Q, QuerySet
 
 from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED, Ensemble
 from deployments.models import RESTARTING, Allocation
-from deployments.rules.states import ALLOCATION_TERMINAL, Desired, HealthState
+from deployments.rules.states import Desired, HealthState
 from deployments.rules.states import AllocationStatus as Status
 from deployments.version.selectors import ensemble_in, readable
 
 _ENDING: Final = Q(desired=Desired.STOP, status=Status.RUNNING)
-_RESUMING: Final = Q(status__in=ALLOCATION_TERMINAL, desired_attempt__gt=F("attempt")) & ~Q(node__site="")
+# Another site does not report whether an attempt is a restart.
+_COMING_ELSEWHERE: Final = (
+    ~Q(node__site="")
+    & Q(desired=Desired.RUN)
+    & (Q(status=Status.PENDING) | Q(desired_attempt__gt=F("attempt")))
+)
 
 
 def unmet(condition: str, now: datetime) -> Q:
@@ -30,7 +35,7 @@ def unmet(condition: str, now: datetime) -> Q:
         unready |= Q(health=HealthState.STARTING)
     if condition not in (STARTED, HEALTHY):
         unready |= Q(awaited_to_end=True)
-    return (RESTARTING & (Q(status=Status.PENDING) | _RESUMING)) | (Q(status=Status.RUNNING) & unready)
+    return (RESTARTING & Q(status=Status.PENDING)) | (Q(status=Status.RUNNING) & unready)
 
 
 def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]:
@@ -46,7 +51,7 @@ def conditions_met(rows: QuerySet[Allocation], now: datetime) -> dict[str, bool]
         holding = Q()
         for condition in (STARTED, HEALTHY, COMPLETED, ""):
             names = [other for other in spec.depends_on if spec.wait_for.get(other, "") == condition]
-            holding |= Q(name__in=names) & unmet(condition, now)
+            holding |= Q(name__in=names) & (unmet(condition, now) | _COMING_ELSEWHERE)
         found[key] = not Allocation.objects.filter(holding, deployment=deployment).exists()
     return found
 

@@ -192,6 +192,15 @@ def test_replicas_each_return_to_their_own_copy(three: tuple[Node, Node, Node]) 
     assert {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()} == homes
 
 
+def test_a_further_spread_copy_is_not_drawn_to_the_volume_of_another(three: tuple[Node, Node, Node]) -> None:
+    owner, last = world.make_owner(), f"{'0' * 64}_here.db"
+    volume_mounted(three[2], owner=owner, folder="f", name="data", now=timezone.now(), allocation_id=last)
+    tree = database()
+    tree["allocations"]["db"] |= {"replicas": 3, "spread": True}
+    homes = {row.name: row.node for row in deployed(three[0], owner, tree).allocations.all()}
+    assert (homes["db-1"], set(homes.values())) == (three[2], set(three))
+
+
 def test_a_new_volume_that_is_about_to_begin_holds_the_next_deployment(
     three: tuple[Node, Node, Node],
 ) -> None:
