@@ -69,7 +69,7 @@ def test_an_all_reduce_over_two_sites_gives_the_right_sum(bed: Bed, tmp_path: Pa
     }
     file.write_text(fill(template, values))
 
-    key = one.json("deploy", "-f", str(file))["EnsembleID"]
+    key = one.json("deploy", "-f", str(file))["id"]
     wait_for(lambda: status(one, key) in ("Completed", "Failed"), what="the training", timeout_s=600)
 
     assert status(one, key) == "Completed", [

@@ -16,6 +16,8 @@ import yaml
 
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
+from workers.executors.base import EXECUTOR
+from workers.executors.docker.firewall import watchman
 
 pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
@@ -83,11 +85,11 @@ def peer_of(site: BedSite) -> str:
 
 
 def held(site: BedSite) -> tuple[Any, list[str]]:
-    """Return what is committed and allocated, and the containers that run."""
+    """Return what is committed and allocated, and the containers that run. That of the firewall is the node's own."""
     nodes = site.read("/nodes/", ordering="created_at")["items"]
     resources = site.read(f"/nodes/{nodes[0]['id']}/ledger/")
     with closing(docker.APIClient(site.docker)) as engine:
-        running = [row["Id"] for row in engine.containers()]
+        running = [row["Id"] for row in engine.containers() if row["Labels"].get(EXECUTOR) != watchman.KIND]
     return (resources["committed"], resources["allocated"]), running
 
 

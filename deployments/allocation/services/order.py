@@ -12,8 +12,8 @@ from django.db.models import F, Q, QuerySet
 
 from deployments.ensemble.model import COMPLETED, HEALTHY, STARTED, Ensemble
 from deployments.models import RESTARTING, Allocation
-from deployments.rules.states import Desired, HealthState
 from deployments.rules.states import AllocationStatus as Status
+from deployments.rules.states import Desired, HealthState
 from deployments.version.selectors import ensemble_in, readable
 
 _ENDING: Final = Q(desired=Desired.STOP, status=Status.RUNNING)
