@@ -31,7 +31,8 @@ def needs_of(spec: AllocationSpec, dns_name: str) -> Iterator[Need]:
     for place in naming.places:
         yield Need(
             network=place.network,
-            holders=1 + naming.fronted,
+            instances=1,
+            fronts=frozenset([spec.service] if naming.fronted else ()),
             names=frozenset((*naming.names, *naming.of_front, *place.aliases)),
             fixed=frozenset([IPv4Address(place.address)] if place.address else ()),
         )
@@ -43,7 +44,11 @@ def summed(needs: Iterable[Need]) -> dict[str, Need]:
     for one in needs:
         so_far = found.get(one.network.key, Need())
         found[one.network.key] = Need(
-            one.network, so_far.holders + one.holders, so_far.names | one.names, so_far.fixed | one.fixed
+            one.network,
+            so_far.instances + one.instances,
+            so_far.fronts | one.fronts,
+            so_far.names | one.names,
+            so_far.fixed | one.fixed,
         )
     return found
 

@@ -20,12 +20,18 @@ class Need:
     """The wishes of one party in one segment."""
 
     network: Network = USUAL
-    # The number of its instances and fronts there.
-    holders: int = 0
+    instances: int = 0
+    # The services that have a front there.
+    fronts: frozenset[str] = frozenset()
     # It may report only these names.
     names: frozenset[str] = frozenset()
     # The fixed addresses that it has now.
     fixed: frozenset[IPv4Address] = frozenset()
+
+    @property
+    def holders(self) -> int:
+        """The number of addresses that it needs at once, without that of its router."""
+        return self.instances + len(self.fronts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

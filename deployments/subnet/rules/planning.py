@@ -113,11 +113,11 @@ def troubles_of(parties: Sequence[Party], reports: Reports, plan: Plan) -> dict[
         shares = member.shares if member else ()
         sizes = {one.segment: sum(part.num_addresses for part in one.ranges) for one in shares}
         for segment in (one for one in plan.segments if one.key in party.needs):
-            short = sizes.get(segment.key, 0) < 1 + bool(party.needs[segment.key].holders)
+            short = sizes.get(segment.key, 0) <= party.needs[segment.key].holders
             if report and segment.subnet in report.taken:
                 found[party.id] = f"{party.name} cannot have the subnet {segment.subnet}"
             elif short and sum(segment.key in one.needs for one in parties) > 1:
-                found[party.id] = f"the subnet {segment.subnet} has no address left for {party.name}"
+                found[party.id] = f"the subnet {segment.subnet} has too few addresses left for {party.name}"
         if report and report.problem:
             found[party.id] = f"{party.name}: {report.problem}"
     return found

@@ -12,7 +12,9 @@ from deployments.subnet.rules.parties import Need, Party, Reports
 from deployments.subnet.rules.wire import Segment, Share
 
 # An update runs a successor beside each holder, and programs may remember the address before.
-PER_HOLDER: Final = 3
+RESERVE: Final = 2
+# A share never shrinks, so a large one must leave room for machines that come later.
+RESERVE_MAX: Final = 24
 # Addresses are given in such steps, so that a further copy seldom needs a new plan.
 STEP: Final = 8
 ADDRESSES_MAX: Final = 1_024
@@ -83,7 +85,7 @@ def _least(need: Need) -> int:
 
 
 def _ample(need: Need) -> int:
-    steps = -(-(PER_HOLDER * need.holders + 1) // STEP)
+    steps = -(-(_least(need) + min(RESERVE * need.holders, RESERVE_MAX)) // STEP)
     return min(steps * STEP, ADDRESSES_MAX) if need.holders else 1
 
 

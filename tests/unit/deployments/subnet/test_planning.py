@@ -22,7 +22,7 @@ POOL = IPv4Network("10.216.0.0/13")
 
 
 def party(key: str, *names: str, **more: object) -> Party:
-    return Party(id=key, name=key, needs={"": Need(holders=len(names), names=frozenset(names))}, **more)
+    return Party(id=key, name=key, needs={"": Need(instances=len(names), names=frozenset(names))}, **more)
 
 
 def first_plan(*parties: Party, **more: object) -> Plan:
@@ -101,6 +101,17 @@ def test_a_machine_without_an_address_in_a_full_subnet_is_a_trouble() -> None:
     network = Network("tiny", subnet="172.28.0.0/30")
     parties = [Party(id=key, name=key, needs={network.key: Need(network, 1)}) for key in "AB"]
     assert troubles_of(parties, {}, first_plan(*parties)).keys() == {"A", "B"}
+
+
+def test_a_large_share_leaves_room_and_too_many_copies_are_a_trouble() -> None:
+    def copies(key: str, count: int) -> Party:
+        return party(key, *(f"{key}{number}" for number in range(count)))
+
+    plan = first_plan(copies("A", 200))
+    for count, troubled in ((250, set()), (300, {"B"})):
+        wish = Wish(parties=[copies("A", 200), copies("B", count)], pool=POOL)
+        later = next_plan(wish, {}, plan, Memory(), NOW, Random(1))[0]
+        assert troubles_of(wish.parties, {}, later).keys() == troubled
 
 
 def test_a_client_has_one_address_and_keeps_it() -> None:
