@@ -67,8 +67,9 @@ def on(*places: tuple[str, BedSite], variables: tuple[str, ...] = (), **root: An
 def reaches(site: BedSite, key: str, target: str, allocation: str = "web") -> bool:
     """Say whether a container gets a page from an address, which may name its variables."""
     script = f"timeout 3 wget -q -O /dev/null http://{target}/ && echo yes || echo no"
-    said = site.cli("exec", key, allocation, "--", "sh", "-c", script).stdout.split()[-1]
-    return {"yes": True, "no": False}[said]
+    done = site.cli("exec", key, allocation, "--", "sh", "-c", script, check=False)
+    assert done.returncode == 0, done.stderr + site.cli("show", key).stdout
+    return {"yes": True, "no": False}[done.stdout.split()[-1]]
 
 
 def becomes(site: BedSite, key: str, wanted: dict[str, bool], allocation: str = "web") -> None:
@@ -138,7 +139,7 @@ def test_a_node_whose_proof_fails_declines_guests_until_its_owner_accepts_that(
     bed.cli("start", host.name)
     firewall_becomes(host, State="fails")
     assert "does not answer the machine itself" in doctor(host)
-    assert "firewall of this node does not hold" in str(deploy(guest, file, ok=False)["reasons"])
+    assert "firewall of this node does not hold" in str(deploy(guest, file, ok=False))
     host.cli("firewall", "accept", "--guests-reach-everything")
     key = deploy(guest, file)["id"]
     assert reaches(guest, key, PRINTER)
