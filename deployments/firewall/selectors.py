@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Network
+from itertools import starmap
+from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.conf import settings
@@ -23,6 +25,16 @@ from node.machine.services.ports import port_range
 from node.models import Node, Peer
 
 ACTIVE = Allocation.objects.exclude(status__in=ALLOCATION_TERMINAL)
+ENVIRONMENT = "spec__execution__params__environment"
+
+
+class _Instance(NamedTuple):
+    """The columns that matter here. Each start reads them for the whole deployment."""
+
+    node_id: UUID
+    version_id: UUID
+    ports: list[dict[str, Any]]
+    environment: list[str] | None
 
 
 def egress_of(deployment: Deployment, node: Node) -> Egress:
@@ -49,9 +61,10 @@ class _Reaches:
     def of(self, deployment: Deployment) -> Egress:
         if not settings.FIREWALL:
             return Egress()
-        active = ACTIVE.filter(deployment=deployment, node__site="")
+        active = ACTIVE.filter(deployment=deployment, node__site="").order_by("pk")
+        rows = list(starmap(_Instance, active.values_list("node", "version", "ports", ENVIRONMENT)))
         # Instances of several versions share the network during an update, and the stricter one counts.
-        versions = set(active.filter(node=self._node).values_list("version", flat=True))
+        versions = {row.version_id for row in rows if row.node_id == self._node.pk}
         if any(one and one.sealed for one in map(readable, versions or [deployment.version_id])):
             given = Egress(Reach.NOTHING)
         else:
@@ -59,16 +72,15 @@ class _Reaches:
             given = Egress() if standing_of(self._node).waived_by_owner else given
         if not given.guarded:
             return given
-        rows = list(active.only("node", "ports", "spec"))
         openings = (*given.openings, *self._on_this_site(rows), *self._on_other_sites(rows))
         return Egress(given.reach, tuple(dict.fromkeys(openings)))
 
-    def _on_this_site(self, rows: Sequence[Allocation]) -> Iterator[Opening]:
+    def _on_this_site(self, rows: Sequence[_Instance]) -> Iterator[Opening]:
         """Yield the ports that the ledger of this site has given to the deployment."""
-        for row in sorted(rows, key=lambda row: row.pk):
-            for port in row.bindings:
-                for address in self._listening(row.node_id, port.address):
-                    yield Opening(IPv4Network(address), port.public, port.protocol)
+        for row in rows:
+            for port in row.ports:
+                for address in self._listening(row.node_id, port.get("address", "")):
+                    yield Opening(IPv4Network(address), port["public"], port["protocol"])
 
     def _listening(self, node_id: UUID, bound: str) -> list[IPv4Address]:
         """Return where a port listens. The ensemble names `bound`, which may be the address of any other machine."""
@@ -79,12 +91,12 @@ class _Reaches:
             return [address]
         return []
 
-    def _on_other_sites(self, rows: Sequence[Allocation]) -> list[Opening]:
+    def _on_other_sites(self, rows: Sequence[_Instance]) -> list[Opening]:
         told = [
             pair
             for row in rows
             if row.node_id == self._node.pk
-            for pair in told_ports(map(str, row.workload.execution.params.get("environment") or ()))
+            for pair in told_ports(map(str, row.environment or ()))
         ]
         return told_openings(told, self._pooled, port_range()) if told else []
 

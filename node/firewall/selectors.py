@@ -47,5 +47,5 @@ def new_guests() -> Guests:
 
 def standings() -> list[tuple[Node, Standing]]:
     """Return the nodes of this site, each with the state of its firewall."""
-    nodes = Node.objects.order_by("name").only("name", "firewall", "firewall_waived_by")
+    nodes = Node.objects.order_by("name").only("name", "executors", "firewall", "firewall_waived_by")
     return [(node, standing_of(node)) for node in nodes]

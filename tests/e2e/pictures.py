@@ -23,6 +23,8 @@ FOLDER = ROOT / "docs" / "pictures"
 PASSWORD = "a picture for everybody"
 # Nothing leaves this machine, and each site may offer a small part of it.
 SETTINGS = {"DMS_P2P": "off", "DMS_ONBOARD_MIN_PERCENT": "1", "DMS_ALLOCATION_SAMPLE_S": "2"}
+# The page Join shall describe the firewall. Without an engine, this site can load no rules into the machine.
+DESK = {"DMS_FIREWALL": "on", "DOCKER_HOST": "unix:///nonexistent/docker.sock"}
 COMMAND = "sh -c 'echo The results are on port 8080; echo 42 > index.html; httpd -f -v -p 8080'"
 
 TRAINING = """\
@@ -46,7 +48,7 @@ def main(folder: Path) -> None:
     assert HOME
     folder.mkdir(parents=True, exist_ok=True)
     with ExitStack() as stack:
-        lab, own = (stack.enter_context(running_site(SETTINGS, start=False)) for _ in range(2))
+        lab, own = (stack.enter_context(running_site(SETTINGS | more, start=False)) for more in ({}, DESK))
         lab.up("--port", "0", "--name", "physics-lab")
         own.up("--port", "0", "--name", "kims-desk")
         # Containers outlive their site.

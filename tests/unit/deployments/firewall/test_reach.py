@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from ipaddress import IPv4Address
 
 import pytest
@@ -10,6 +11,7 @@ from django.utils import timezone
 from deployments.engine.advance import deployment_advance
 from deployments.firewall.selectors import egress_of, running_on
 from deployments.models import Allocation
+from node.firewall import addresses
 from node.firewall.addresses import is_local, resolved
 from node.firewall.rules.egress import Egress, Proof, Reach
 from node.firewall.rules.openings import written
@@ -130,6 +132,16 @@ def test_a_guests_variables_open_only_public_ports_of_sites_that_have_answered(n
     site("blocked", answered_as="192.168.7.40", answered_from="192.168.7.40", blocked_at=timezone.now())
     deployment = job(lab, container(), DMS_DB_HOST=host, DMS_DB_PORT_5432=str(port))
     assert reach(deployment, node) == ["internet", *opened]
+
+
+def test_an_answer_that_seems_to_come_from_the_router_opens_nothing(node, tmp_path, monkeypatch):
+    lab = site("lab", answered_as="192.168.7.1", answered_from="192.168.7.1")
+    deployment = job(lab, container(), DMS_DB_HOST="192.168.7.1", DMS_DB_PORT_80="49152")
+    monkeypatch.setattr(addresses, "ROUTES", tmp_path / "route")
+    assert reach(deployment, node) == ["internet", "192.168.7.1:49152"]
+    gateway = int.from_bytes(IPv4Address("192.168.7.1").packed, sys.byteorder)
+    addresses.ROUTES.write_text(f"Iface\tDestination\tGateway\neth0\t00000000\t{gateway:08X}\t0003\n")
+    assert reach(deployment, node) == ["internet"]
 
 
 def test_the_machine_knows_its_addresses_and_names():
