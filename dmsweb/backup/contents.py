@@ -69,6 +69,7 @@ RULES: Final = (
             for name in ("process", "vm", "allocations", "recorded", "built", "networks.json", "subnets")
         ),
     ),
+    Rule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),
     DATABASES,
     Rule("logs of the site's processes", ("log",)),
     Rule("the state of the running site, with the ports that it remembers", ("run",)),

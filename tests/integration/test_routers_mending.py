@@ -103,6 +103,14 @@ def test_a_changed_address_is_mended_on_either_side(pair):
         assert pair.mended() < MENDED_S, machine.plan.name
 
 
+def test_a_router_stays_while_the_name_of_its_machine_does_not_resolve(pair):
+    side = pair.mesh.sides[0]
+    before = pair.mesh.router(side).id
+    with side.machine.inside.entered():
+        report = side.routers.apply(pair.mesh.id, side.id, pair.mesh.plan(), side.bridges, ())
+    assert (report.endpoints, pair.mesh.router(side).id, pair.answers()) == ((), before, True)
+
+
 def test_a_router_comes_back_after_its_engine(pair):
     pair.world.machines[1].engine_restart()
     pair.right.container.start()

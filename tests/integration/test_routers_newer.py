@@ -11,6 +11,7 @@ import pytest
 
 from dmsweb.launch.testing.newer.running import newer_engine
 from dmsweb.testbed.shell import run
+from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.routers import echoed, fetched, mesh
 from workers.executors.docker.images import base
@@ -46,7 +47,8 @@ def machines() -> Iterator[list[SimpleNamespace]]:
             client = stack.enter_context(closing(docker.DockerClient(base_url=engine.address, timeout=120)))
             base.ensure(client.api, timeout_s=120)
             plan = SimpleNamespace(name=engine.name, nat="", address=address)
-            found.append(SimpleNamespace(plan=plan, docker_host=engine.address, client=client))
+            inside = Namespace(f"/proc/{engine.pid}/ns/net")
+            found.append(SimpleNamespace(plan=plan, inside=inside, docker_host=engine.address, client=client))
         yield found
 
 

@@ -213,7 +213,10 @@ class Mesh:
 
     def apply_at(self, side: Side, plan: Plan) -> Report:
         """Give one side a plan, and keep its report."""
-        side.report = side.routers.apply(self.id, side.id, plan, side.bridges, side.hosts, views=side.views)
+        with side.machine.inside.entered():
+            side.report = side.routers.apply(
+                self.id, side.id, plan, side.bridges, side.hosts, views=side.views
+            )
         assert side.report.problem == ""
         return side.report
 

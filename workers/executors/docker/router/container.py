@@ -11,6 +11,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any, Final
 
+import psutil
 from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
@@ -43,6 +44,7 @@ TAKE: Final = (
     "&& busybox mv part.$$ next.tar && echo >bell"
 )
 TUN: Final = "/dev/net/tun"
+# This label has the addresses of the machine under which the router was offered at its start.
 HOSTS: Final = f"{LABEL}.hosts"
 # wireguard-go needs up to 180 MB under load. The kernel charges only what is used.
 RAM_BYTES: Final = 512 << 20
@@ -51,13 +53,17 @@ LOOK_S: Final = 0.03
 PORT_TAKEN: Final = ("already allocated", "already in use")
 
 
+def _own_addresses() -> set[str]:
+    return {entry.address for entries in psutil.net_if_addrs().values() for entry in entries}
+
+
 @dataclass(frozen=True)
 class Found:
     """A router's container as the engine describes it."""
 
     document: Mapping[str, Any]
 
-    def serves(self, port: int, hosts: Sequence[IPv4Address]) -> bool:
+    def serves(self, port: int) -> bool:
         """Say whether it runs with today's program at this port, and the machine has lost no address meanwhile.
 
         The machine's NAT answers a flow from the address at which it began, until the container is gone.
@@ -67,7 +73,7 @@ class Found:
             self.document["State"].get("Status") == "running"
             and WATCH in config["Cmd"]
             and f"{port}/udp" in published
-            and set(config["Labels"].get(HOSTS, "").split()) <= set(map(str, hosts))
+            and set(config["Labels"].get(HOSTS, "").split()) <= _own_addresses()
         )
 
     @property
@@ -174,7 +180,7 @@ class Container:
         document = {
             "Image": IMAGE.reference,
             "Cmd": [*SHELL, WATCH],
-            "Labels": {**self._labels, HOSTS: " ".join(map(str, hosts))},
+            "Labels": {**self._labels, HOSTS: " ".join(sorted(_own_addresses() & set(map(str, hosts))))},
             "ExposedPorts": {f"{port}/udp": {}},
             "HostConfig": host,
         }

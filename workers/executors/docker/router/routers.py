@@ -121,7 +121,7 @@ class Routers:
     ) -> tuple[Identity, Found, settings.Status]:
         """Return a router that forwards nothing but what its settings allow. Any other one is replaced."""
         found = container.found()
-        if not (found and found.serves(identity.port, hosts) and found.addresses.get(self._outside.name)):
+        if not (found and found.serves(identity.port) and found.addresses.get(self._outside.name)):
             if lack := self.lacking():
                 raise Unfit(lack)
             container.remove()
