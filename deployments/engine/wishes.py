@@ -61,6 +61,8 @@ def allocation_restart_ask(allocation: Allocation, *, actor: str, name: str) -> 
         allocation_start_ask(allocation, actor=actor, name=name)
         return
     with _wishing(allocation) as (deployment, row):
+        if row.desired == Desired.RETIRE and len(_with_group(deployment, row)) > 1:
+            return  # it restarts with its group already
         _refuse_ended(deployment, row)
         _restart(deployment, row, actor, name)
 

@@ -104,7 +104,7 @@ def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> 
         wait_for(replaced, what=f"a new run after {command or 'a kill'}", timeout_s=PATIENCE_S)
 
     anew(2)
-    anew(2, "restart", key, "work-2")
+    anew(2, "restart", key, "work-2", "--wait")
     assert places(bed, key) == homes
     (free,) = (site for site in bed.sites if [site.name] not in homes.values())
     anew(2, "move", key, "--only", "work-2", "--to", peer_of(free))

@@ -171,6 +171,7 @@ def test_a_restart_of_an_engine_costs_the_group_no_retry() -> None:
 def test_a_restart_of_one_copy_starts_none_before_all_have_ended() -> None:
     row = running(group())
     wishes.allocation_restart_ask(copy("train-2"), **ALICE)
+    wishes.allocation_restart_ask(copy("train-3"), **ALICE)  # as after a change of their secret
     for name in ("train-1", "train-2"):
         world.ended(copy(name), "stopped")
     deployment_advance(row.pk)
