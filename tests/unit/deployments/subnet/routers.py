@@ -56,6 +56,7 @@ class Machines:
         report = Report(member=member, generation=plan.generation, taken=taken)
         if usual is not None and not taken:
             free = addresses_in(usual) - {usual.router}
+            names = names if free else ()  # its containers are in other networks
             for name in names:
                 if self.addresses.get((member, name)) not in free:
                     self.addresses[member, name] = min(free - set(self.addresses.values()))

@@ -27,6 +27,7 @@ from deployments.subnet.services import links_awaited, reported
 from node.models import Node
 from node.outside import OUTSIDE
 from tests.unit.deployments import world
+from tests.unit.deployments.engine.test_lost_machines import long_gone, vanish
 from tests.unit.deployments.subnet.routers import Machines, spread, with_engine
 from tests.unit.deployments.updating import changed
 
@@ -311,3 +312,54 @@ def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, 
     db = said["index_routing_table"]["at-db.db"]
     assert (said["dns_records"]["db.internal"], said["routing_table"][db]) == (db, nodes[2].peer_id)
     assert said["used_ips"][db] and len(said["used_ips"]) == 4
+
+
+@pytest.mark.parametrize("standbys", [0, 1])
+def test_a_name_follows_to_the_machine_that_takes_over_from_a_lost_one(
+    nodes: Nodes, machines: Machines, standbys: int
+) -> None:
+    tree = spread({"web": nodes[0].peer_id, "db": ""})
+    tree["nodes"]["at-db"] = {"allocations": ["db"], "failure_recovery": "redeploy", "redundancy": standbys}
+    tree["allocations"]["web"]["resources"]["cpu"] = {"cores": 2}  # nothing else has room beside it
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    lost, old = deployment.allocations.get(name="db").node, address_of("db")
+    (other,) = {*nodes[1:]} - {lost}
+    assert (plan().member(other.peer_id) is not None) == bool(standbys)
+    machines.cut |= {frozenset((lost.peer_id, one.peer_id)) for one in nodes}
+    vanish(lost)
+    long_gone(lost)
+    assert machines.settle(deployment).status == states.RUNNING
+    assert address_of("db") in addresses_in(plan().member(other.peer_id).shares[0])
+    assert [one.old for one in plan().forwards] == [old]
+    assert {row.node for row in Router.objects.all()} == {nodes[0], other}
+    assert "starting without" not in timeline(deployment)
+
+
+def test_one_ensemble_node_with_a_standby_has_no_router(nodes: Nodes, machines: Machines) -> None:
+    tree = spread({"db": ""})
+    tree["nodes"]["at-db"] = {"allocations": ["db"], "redundancy": 1}
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree))
+    assert (deployment.instances.count(), Router.objects.count()) == (2, 0)
+
+
+def test_a_fixed_address_moves_with_its_allocation(nodes: Nodes, machines: Machines) -> None:
+    def tree(place: Node) -> dict[str, Any]:
+        made, network = (
+            spread({"web": nodes[1].peer_id, "db": place.peer_id}),
+            {"name": "back", "subnet": "172.28.0.0/24"},
+        )
+        made["allocations"]["web"]["execution"]["in_networks"] = [network]
+        made["allocations"]["db"]["execution"]["in_networks"] = [network | {"address": "172.28.0.254"}]
+        return made
+
+    def holders() -> list[str]:
+        shares = ((one.id, share) for one in plan().members for share in one.shares)
+        return [key for key, share in shares if IPv4Address("172.28.0.254") in addresses_in(share)]
+
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), tree(nodes[2])))
+    assert holders() == [nodes[2].peer_id]
+    changed(deployment, tree(nodes[0]))
+    machines.settle(deployment, start=False)
+    assert holders() == [nodes[2].peer_id]
+    assert machines.settle(deployment).status == states.RUNNING
+    assert holders() == [nodes[0].peer_id]
