@@ -1,0 +1,84 @@
+"""The firewall reads a machine's listings, and stores the egress of deployments."""
+
+from __future__ import annotations
+
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from node.firewall.rules.egress import Egress, Opening, Reach
+from workers.executors.docker.firewall import rules
+from workers.executors.docker.firewall.files import Files, Loaded, Order
+
+LISTINGS = """\
+1: lo    inet 127.0.0.1/8 scope host lo\\       valid_lft forever preferred_lft forever
+2: eth0    inet 198.51.100.77/26 brd 198.51.100.127 scope global eth0\\       valid_lft forever
+3: ppp0    inet 203.0.113.5 peer 203.0.113.6/32 scope global ppp0\\       valid_lft forever
+4: dms-aaaaabbbbbb    inet 10.216.4.1/22 scope global dms-aaaaabbbbbb\\       valid_lft forever
+default via 203.0.113.200 dev eth0 onlink
+0.0.0.0/1 dev tun0 scope link
+128.0.0.0/1 dev tun0 scope link
+192.0.2.0/25 dev eth1 scope link
+192.0.2.192/26 via 198.51.100.65 dev eth0
+# nameserver 10.0.0.9
+nameserver 127.0.0.53
+nameserver 192.168.1.1
+nameserver fe80::1
+"""
+
+
+def is_closed(around: rules.Surroundings, address: str) -> bool:
+    return any(IPv4Address(address) in one for one in around.closed)
+
+
+@pytest.mark.parametrize(
+    "address", ["198.51.100.77", "198.51.100.66", "203.0.113.5", "203.0.113.6", "203.0.113.200", "192.0.2.9"]
+)
+def test_own_addresses_routers_and_direct_neighbours_are_closed_though_they_are_public(address):
+    assert is_closed(rules.surroundings_in(LISTINGS), address)
+
+
+@pytest.mark.parametrize("address", ["198.51.100.1", "203.0.113.7", "192.0.2.200"])
+def test_public_addresses_behind_a_router_or_a_vpn_stay_open(address):
+    assert not is_closed(rules.surroundings_in(LISTINGS), address)
+
+
+def test_links_that_only_the_site_sees_are_closed():
+    assert is_closed(rules.surroundings_in("", [IPv4Network("203.0.113.0/24")]), "203.0.113.7")
+
+
+def test_only_name_servers_that_a_container_can_ask_are_opened():
+    assert rules.surroundings_in(LISTINGS).name_servers == (IPv4Address("192.168.1.1"),)
+
+
+@given(st.lists(st.sampled_from([*LISTINGS.split(" "), "999.1.1.1", "1.2.3.4/77", "\n"]) | st.text()))
+def test_no_listing_opens_a_private_range(words):
+    closed = rules.surroundings_in(" ".join(words)).closed
+    assert all(any(map(private.subnet_of, closed)) for private in rules.NOT_PUBLIC)
+
+
+def test_a_bridge_is_latched_until_it_has_its_own_gateway():
+    opened, closed, ordinary = (
+        rules.Guarded("id", interface, Egress(Reach.INTERNET), gateway)
+        for interface, gateway in (("dms-aaaaabbbbbb", "10.216.4.1/22"), ("dms-c", "10.216.4.1/22"), ("br-1", ""))
+    )
+    assert rules.latched([opened, closed, ordinary], LISTINGS) == [closed]
+
+
+def test_the_name_of_an_interface_cannot_add_rules():
+    with pytest.raises(ValueError, match="is not the name of an interface"):
+        rules.ruleset("did:key:a", [rules.Guarded("id", 'x" accept', Egress())], rules.Surroundings())
+
+
+def test_a_damaged_file_gives_no_order_and_no_trust_in_the_table(tmp_path: Path):
+    files = Files(tmp_path)
+    order = Order(Egress(Reach.NOTHING, (Opening(IPv4Network("10.1.0.0/16"), 445, "tcp"),)))
+    files.put("one", order)
+    files.note(Loaded("shift", "digest", {"network": "digest"}))
+    assert (files.order("one"), files.deployments()) == (order, ["one"])
+    for file in (one for one in tmp_path.rglob("*") if one.is_file()):
+        file.write_text(file.read_text()[:9])
+    assert (files.order("one"), files.loaded()) == (None, Loaded())
