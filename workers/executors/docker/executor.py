@@ -214,6 +214,7 @@ class DockerExecutor(Defaults):
             check=image_check(image.get("Config") or {}),
             driver=self.driver,
             seat=partial(self.firewall.seat, request, self._seat),
+            await_firewall=partial(self.firewall.cover_seat, request),
         )
         launch.run()
 

@@ -71,6 +71,7 @@ class Launch:
         record: Callable[[str], None],
         driver: nvidia.Driver,
         seat: Callable[[], Seat],
+        await_firewall: Callable[[Seat], None],
     ) -> None:
         self._engine = engine
         self._networks = networks
@@ -86,6 +87,7 @@ class Launch:
         self._record = record
         self._driver = driver
         self._seat = seat
+        self._await_firewall = await_firewall
         self._name = provision.container_name(request.node_did, request.execution_id)
         self._asked: dict[str, Any] = {}  # the document with which the container is created
         self._changed = False  # whether the container of the attempt before could not serve
@@ -323,19 +325,18 @@ class Launch:
 
     def _start(self, container: str, *, resumed: bool) -> None:
         with self._engine.errors("starting the container"):
-            client = self._engine.client()
             try:
                 # A deployment that had ended has new networks.
                 if self._seated and (resumed or self._seated.others):
                     self._connect(container)
-                client.start(container)
+                self._let_run(container)
             except APIError as error:
                 text = words(error)
                 if no_network(error):
                     self._networks.forget(self._network_of)
                     self._document()  # makes the networks again, and finds addresses in them
                     self._connect(container, anew=True)
-                    client.start(container)
+                    self._let_run(container)
                     return
                 if any(mark in text for mark in PORT_TAKEN):
                     request = self._request
@@ -345,6 +346,11 @@ class Launch:
                 if left_over(text):
                     raise LeftOverError(Cause.START_FAILED, text, transient=True) from error
                 raise ExecutorError(Cause.START_FAILED, text) from error
+
+    def _let_run(self, container: str) -> None:
+        if self._seated:
+            self._await_firewall(self._seated)
+        self._engine.client().start(container)
 
     def _connect(self, container: str, *, anew: bool = False) -> None:
         connecting.connect(self._engine.client(), container, self._ends(), anew=anew)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -14,7 +15,7 @@ from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutionRequest, Exe
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.files import Files, Order
 from workers.executors.docker.firewall.proof import Prover
-from workers.executors.docker.firewall.table import Table
+from workers.executors.docker.firewall.table import USUAL, Table
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules.container import PASSING, host_network
 from workers.executors.docker.rules.seat import Seat
@@ -117,11 +118,21 @@ class Firewall:
                 raise
 
     def seat(self, request: ExecutionRequest, take: Callable[[ExecutionRequest], Seat]) -> Seat:
-        """Return the place that `take` gives an execution in its networks, when these are ready for it."""
-        self._expect(request)
+        """Return the place that `take` gives an execution. Rules of its own load while its container is created."""
+
+        def load_early() -> None:
+            with suppress(ExecutorError):  # `cover_seat` tells it
+                self.cover(deployment_id, _networks_of(seat))
+
+        deployment_id = self._expect(request)
         seat = take(request)
-        self.cover(self._expect(request), [one.network for one in (seat, *seat.others)])
+        if request.egress.guarded and (request.egress != USUAL or seat.others):
+            threading.Thread(target=load_early, name="firewall", daemon=True).start()
         return seat
+
+    def cover_seat(self, request: ExecutionRequest, seat: Seat) -> None:
+        """Return when a container may start at this place. ExecutorError if it may not."""
+        self.cover(self._expect(request), _networks_of(seat))
 
     def network(self, request: ExecutionRequest) -> str:
         """Return the usual network of the request's own deployment, ready for a container."""
@@ -194,3 +205,7 @@ class Firewall:
                         with suppress(APIError):  # it has ended
                             client.kill(container["Id"])
         return len(stopped)
+
+
+def _networks_of(seat: Seat) -> list[str]:
+    return [one.network for one in (seat, *seat.others)]

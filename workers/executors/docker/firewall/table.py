@@ -37,7 +37,7 @@ class Table:
         self._files = files
         self._node_did = node_did
         self._lock = home / "run" / "firewall.lock"
-        self.watchman = Watchman(engine, node_did, home / "run" / "base-image.lock")
+        self.watchman = Watchman(engine, node_did, home)
 
     @contextmanager
     def turn(self) -> Iterator[None]:

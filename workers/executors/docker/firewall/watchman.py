@@ -10,8 +10,7 @@ import re
 import shlex
 import uuid
 from collections.abc import Iterable
-from contextlib import suppress
-from itertools import chain
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,13 +19,11 @@ from docker.errors import NotFound
 from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
-from workers.executors.docker.firewall import rules
-from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.firewall import lines, rules
 from workers.executors.docker.images.programs import ProgramImage
 from workers.executors.docker.rules.container import container_name
 from workers.executors.docker.rules.limits import without
 from workers.executors.docker.rules.rights import ALL, NO_NEW
-from workers.executors.docker.streams import frames
 
 IMAGE: Final = ProgramImage(
     "dms.local/firewall:1",
@@ -77,10 +74,11 @@ def document(engine: Engine, node_did: str, image: str, command: list[str], **ho
 class Watchman:
     """The watchman of one node. Its callers take turns, and turn the SDK's exceptions into their own."""
 
-    def __init__(self, engine: Engine, node_did: str, image_lock: Path) -> None:
+    def __init__(self, engine: Engine, node_did: str, home: Path) -> None:
         self._engine = engine
         self._node_did = node_did
-        self._image_lock = image_lock
+        self._image_lock = home / "run" / "base-image.lock"
+        self._pipes = home / "run" / "firewall-pipes"
         self._name = container_name(node_did, KIND)
 
     def shift(self) -> str:
@@ -103,7 +101,10 @@ class Watchman:
             raise Refused(Cause.START_FAILED, f"this machine lacks the package {' and '.join(missing)}")
         client = self._engine.client()
         host = {"NetworkMode": "host", "CapAdd": ["NET_ADMIN"], "LogConfig": {"Type": "none"}}
-        made = document(self._engine, self._node_did, IMAGE.reference, ["sh"], **host) | {"OpenStdin": True}
+        made = document(self._engine, self._node_did, IMAGE.reference, ["sh"], **host)
+        made = (
+            lines.with_pipes(made, self._pipes) if self._engine.traits.podman else made | {"OpenStdin": True}
+        )
         IMAGE.ensure(self._engine, self._image_lock)
         client.start(client.create_container_from_config(made, name=self._name)["Id"])  # type: ignore[no-untyped-call]
         return self.shift()
@@ -157,13 +158,13 @@ class Watchman:
         # The shell may still print the answer to a caller that was killed.
         answer = re.compile(rf"<{token}\n(.*)\n{token}>(\d+)\n".encode(), re.DOTALL)
         asked = f"\necho '<{token}'; {{ {script}\n}} </dev/null 2>&1; printf '\\n{token}>%s\\n' $?\n"
-        path = f"/containers/{self._name}/attach?stream=1&stdin=1&stdout=1"
-        connection, begun = hijacked(self._engine, path, {})
+        if self._engine.traits.podman:
+            line = lines.through_pipes(self._pipes, asked.encode())
+        else:
+            line = lines.through_engine(self._engine, self._name, asked.encode())
         said, found = b"", None
-        with connection, suppress(OSError):
-            connection.settimeout(NUMBERS.firewall_answer_s)
-            connection.sendall(asked.encode())
-            for _, data in frames(chain([begun], iter(lambda: connection.recv(1 << 16), b""))):
+        with closing(line), suppress(OSError):
+            for data in line:
                 said += data
                 if found := answer.search(said):
                     break

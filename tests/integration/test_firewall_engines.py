@@ -1,0 +1,69 @@
+"""The firewall on Docker 28 and Podman, each in a namespace whose only link leads to a mock network."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from ipaddress import IPv4Network
+from pathlib import Path
+
+import docker
+import pytest
+
+from dmsweb.launch.testing.newer.running import NewerEngine, newer_engine
+from dmsweb.testbed.shell import run
+from node.firewall.rules.egress import Opening
+from tests.integration.docker_rig import Rig
+from tests.integration.firewall_rig import GUEST, OPEN, SEALED, SERVE, dialling
+from tests.support.namespaces import MOCK_PORT
+from tests.support.require import require
+from tests.support.world import world
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.firewall.firewall import Sight
+
+TARGETS = {"router": "192.0.2.1", "private": "10.9.8.7", "internet": "198.51.100.7"}
+
+
+@contextmanager
+def cabled(engine: NewerEngine) -> Iterator[None]:
+    """Connect the engine's namespace to one that serves at all TARGETS, and enter it."""
+    with world("", engines=False) as made:
+        outside = made.machines[0].inside
+        outside.run(
+            "ip", "link", "add", "cable", "type", "veth", "peer", "name", "up0", "netns", str(engine.pid)
+        )
+        theirs = [f"address add {one}/32 dev cable" for one in TARGETS.values()]
+        theirs += ["link set cable up", "route add 192.0.2.2 dev cable"]
+        outside.run("ip", "-batch", "-", stdin="\n".join(theirs))
+        own = ["address add 192.0.2.2/24 dev up0", "link set up0 up", "route add default via 192.0.2.1"]
+        with outside.serving("outside"), engine.entered():
+            run("ip", "-batch", "-", stdin="\n".join(own))
+            yield
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["docker_28", "podman"])
+def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
+    require("nft")
+    targets = {key: f"{address}:{MOCK_PORT}" for key, address in TARGETS.items()} | {"mate": "mate"}
+    allowed = replace(GUEST, openings=(Opening(IPv4Network(TARGETS["private"])),))
+    with newer_engine(require(name)) as engine, cabled(engine):
+        node = Rig(tmp_path, Engine(engine.environment))
+        assert (proof := node.docker.firewall.prove()).holds, proof.detail
+        node.start(*SERVE, egress=GUEST, dns_name="mate", allocation_id="mate", type="service")
+        for egress, reached in (
+            (GUEST, {"mate", "internet"}),
+            (allowed, {"mate", "internet", "private"}),
+            (SEALED, {"mate"}),
+            (OPEN, set(targets)),
+        ):
+            assert set(node.run(*dialling(targets), egress=egress)[1].splitlines()) == reached
+            assert node.docker.firewall.look(dict) == Sight()
+        client = docker.DockerClient(base_url=engine.address)
+        for execution in node.docker.executions(node.node):
+            node.docker.remove(execution.execution_id)
+        node.docker.remove_deployment(node.deployment)
+        node.docker.stand_by(wanted=False)
+        assert not client.containers.list(all=True) and "dms_" not in run("nft", "list", "tables")
+        client.close()

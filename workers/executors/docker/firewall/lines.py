@@ -1,0 +1,64 @@
+"""The two ways to the watchman's shell. Each sends it a script, and yields what it prints from then on."""
+
+from __future__ import annotations
+
+import os
+import select
+from collections.abc import Generator
+from contextlib import ExitStack
+from io import FileIO
+from itertools import chain
+from pathlib import Path
+from typing import Any, Final
+
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.docker.engine import Engine
+from workers.executors.docker.hijack import hijacked
+from workers.executors.docker.rules.rights import NO_NEW
+from workers.executors.docker.streams import frames
+
+CHUNK_BYTES: Final = 1 << 16
+PIPES: Final = ("asked", "said")
+
+
+def through_engine(engine: Engine, container: str, script: bytes) -> Generator[bytes]:
+    """Use the container's own input and output. OSError after a long silence."""
+    path = f"/containers/{container}/attach?stream=1&stdin=1&stdout=1"
+    connection, begun = hijacked(engine, path, {})
+    with connection:
+        connection.settimeout(NUMBERS.firewall_answer_s)
+        connection.sendall(script)
+        for _, data in frames(chain([begun], iter(lambda: connection.recv(CHUNK_BYTES), b""))):
+            yield data
+
+
+def with_pipes(document: dict[str, Any], folder: Path) -> dict[str, Any]:
+    """Make named pipes in a folder, and return the document of a shell that uses them.
+
+    Podman closes the input of a container for good when the first caller leaves.
+    """
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for pipe in (folder / name for name in PIPES):
+        pipe.unlink(missing_ok=True)
+        os.mkfifo(pipe)
+        pipe.chmod(0o666)  # the shell is another user; only the site can enter the folder
+    mounts = [{"Type": "bind", "Source": str(folder / name), "Target": f"/tmp/{name}"} for name in PIPES]
+    host = document["HostConfig"] | {"Mounts": mounts, "SecurityOpt": [NO_NEW, "label=disable"]}
+    return document | {"Cmd": ["sh", "-c", "exec sh <>/tmp/asked 1<>/tmp/said"], "HostConfig": host}
+
+
+def through_pipes(folder: Path, script: bytes) -> Generator[bytes]:
+    """Use the pipes of `with_pipes`. It ends after a long silence."""
+    with ExitStack() as stack:
+        asked, said = (
+            stack.enter_context(FileIO(os.open(folder / name, os.O_RDWR | os.O_NONBLOCK), "r+"))
+            for name in PIPES
+        )
+        poll = select.poll()
+        poll.register(said, select.POLLIN)
+        poll.register(asked, select.POLLOUT)
+        while ready := dict(poll.poll(1000 * NUMBERS.firewall_answer_s)):
+            if asked.fileno() in ready and not (script := script[asked.write(script) or 0 :]):
+                poll.unregister(asked)
+            if said.fileno() in ready:
+                yield said.read(CHUNK_BYTES) or b""
