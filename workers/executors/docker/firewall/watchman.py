@@ -34,13 +34,15 @@ RAM_BYTES: Final = 128 << 20
 MARK: Final = "/dev/shm/tampered"
 LISTINGS: Final = "ip -o -4 address && ip -o -4 route && { cat /etc/resolv.conf || :; }"
 # The loop of the rules before ends first, or it would take the new table for a damaged one.
+# `learn` trusts no listing without rules: another program may empty the table right after a load.
 LOAD: Final = """
 put() {{ printf %s "$1" | nft -f -; }}
 show() {{ nft --stateless list table inet {table}; }}
+learn() {{ listed=$(show); case $listed in *"goto guest"*) ;; *) listed= ;; esac; }}
 keep() {{
-    listed=; [ $1 != 0 ] || listed=$(show)
+    listed=; [ $1 != 0 ] || learn
     while sleep {every_s}; do
-        [ -n "$listed" ] && [ "$(show)" = "$listed" ] || {{ echo >{mark}; put "$kept" && listed=$(show); }}
+        [ -n "$listed" ] && [ "$(show)" = "$listed" ] || {{ echo >{mark}; put "$kept" && learn; }}
     done
 }}
 [ -z "$loop" ] || kill $loop
