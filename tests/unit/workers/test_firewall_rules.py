@@ -63,7 +63,11 @@ def test_no_listing_opens_a_private_range(words):
 def test_a_bridge_is_latched_until_it_has_its_own_gateway():
     opened, closed, ordinary = (
         rules.Guarded("id", interface, Egress(Reach.INTERNET), gateway)
-        for interface, gateway in (("dms-aaaaabbbbbb", "10.216.4.1/22"), ("dms-c", "10.216.4.1/22"), ("br-1", ""))
+        for interface, gateway in (
+            ("dms-aaaaabbbbbb", "10.216.4.1/22"),
+            ("dms-c", "10.216.4.1/22"),
+            ("br-1", ""),
+        )
     )
     assert rules.latched([opened, closed, ordinary], LISTINGS) == [closed]
 
