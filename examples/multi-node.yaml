@@ -1,8 +1,8 @@
 # Two logical nodes with constraints: each node is placed as a whole on one machine.
 #
 # `location` says where a node may be, an edge how near two nodes must be (round trip in milliseconds,
-# bandwidth in Kbit/s), `redundancy` how many standbys a node has on other machines, and `subnet` puts
-# all allocations into one private network.
+# bandwidth in Kbit/s), `redundancy` how many standbys a node has on other machines, and with `subnet` the
+# machine that deploys it joins the private network of the allocations.
 version: "V1"
 
 metadata:

@@ -45,6 +45,9 @@ class Followed:
 def subnet_follow(deployment: Deployment, now: datetime) -> Followed:
     """Make the network of a deployment what its instances need."""
     machines, joiners = machines_of(deployment), joiners_of(deployment)
+    working = {key for key, one in machines.items() if one.live} or set(machines)
+    if joiners.host and working <= {deployment.orchestrator.peer_id}:
+        joiners = replace(joiners, host=False)  # a machine reaches its own bridges without a router
     subnet = Subnet.objects.filter(pk=deployment.pk).first() if deployment.has_subnet else None
     # A machine that is left out for now may be the first of a network later.
     able = {one.candidate.engine for one in machines.values()} - {""}

@@ -166,11 +166,17 @@ def test_a_laptop_reaches_both_sites_by_name_until_it_is_disconnected(
         computer.reaches("db.internal", "db")
         shop.apply({"web": one, "db": two}, "-2")
         computer.reaches("db.internal", "db-2")
-        address = computer.address("db.internal")
-        assert computer.fetch(address) == "db-2"
+        shop.apply({"db": two}, "-2")
+        one.cli("restart", "shop")
+        computer.reaches("db.internal", "db-2")
+        one.cli("move", "shop", "--to", one.name, "--wait", timeout_s=300)
+        wait_for(lambda: [row["Machine"] for row in shop.network()["Names"]] == [one.name], timeout_s=WAIT_S)
+        address = shop.address("db")
+        wait_for(lambda: computer.fetch(address) == "db-2", what="the moved page", timeout_s=WAIT_S)
+        one.cli("connect", "shop", "--name", "another")  # the router must stay
         one.cli("disconnect", "shop")
         wait_for(lambda: not computer.fetch(address), what="the end of the tunnel", timeout_s=30)
-        assert computer.fetch(shop.address("web")) == ""
+        assert len(routers(one)) == 1
 
 
 def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
@@ -196,7 +202,9 @@ def test_a_browser_connects_a_laptop_to_a_deployment_on_one_machine(
         page.get_by_label("Name of the computer").fill("laptop")
         expect(page.get_by_text("this browser makes a key")).to_be_visible()
         page.get_by_role("button", name="Connect it").click()
-        expect(page.get_by_text("Only this download has that key")).to_be_visible(timeout=WAIT_S * 1000)
+        expect(page.get_by_text("Only this download has the private key")).to_be_visible(
+            timeout=WAIT_S * 1000
+        )
         with page.expect_download() as download:
             page.get_by_role("button", name="Download").click()
         text = download.value.path().read_text()

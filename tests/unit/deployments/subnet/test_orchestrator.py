@@ -301,6 +301,19 @@ def test_subnet_join_makes_the_orchestrator_a_member_beside_one_machine(
     assert {one.id: one.host for one in plan().members} == {nodes[0].peer_id: True, nodes[1].peer_id: False}
 
 
+def test_subnet_join_needs_a_router_only_while_work_is_on_another_machine(
+    nodes: Nodes, machines: Machines
+) -> None:
+    here, join = {"web": nodes[0].peer_id}, {"join": True}
+    deployment = machines.settle(world.submit(nodes[0], world.make_owner(), spread(here, subnet=join)))
+    assert (deployment.status, Router.objects.count()) == (states.RUNNING, 0)
+    changed(deployment, spread(here | {"db": nodes[1].peer_id}, subnet=join))
+    machines.settle(deployment)
+    assert [one.id for one in plan().members if one.host] == [nodes[0].peer_id]
+    changed(deployment, spread(here, subnet=join))
+    assert (machines.settle(deployment).status, Router.objects.count()) == (states.RUNNING, 0)
+
+
 def test_the_manifest_has_the_subnet_and_the_peer_of_each_address(nodes: Nodes, machines: Machines) -> None:
     deployment = machines.settle(submitted(nodes))
     for name in ("web", "db"):
