@@ -91,6 +91,7 @@ def planned(nodes: Sequence[Node], subnets: dict[str, IPv4Network], reports: Seq
 def linked(nodes: Sequence[Node], subnets: dict[str, IPv4Network]) -> Plan:
     """Go through the generations of a plan until the machines have a way to each other, and know all names."""
     reports = [one.join(planned(nodes, subnets)) for one in nodes]
+    assert all(one.public_key and not one.taken for one in reports), reports
     plan = planned(nodes, subnets, reports)
 
     def are_linked() -> bool:

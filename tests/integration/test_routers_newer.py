@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from pathlib import Path
 from types import SimpleNamespace
 
 import docker
@@ -11,10 +12,12 @@ import pytest
 
 from dmsweb.launch.testing.newer.running import newer_engine
 from dmsweb.testbed.shell import run
+from tests.integration.test_memberships import SUBNET, Node, linked, told
 from tests.support.namespaces import Namespace
 from tests.support.require import require
 from tests.support.routers import echoed, fetched, mesh
 from workers.executors.docker.images import base
+from workers.executors.docker.names import routes
 
 pytestmark = pytest.mark.long
 
@@ -66,3 +69,27 @@ def test_routers_join_newer_engines_and_come_back_after_a_kill(machines, tmp_pat
         [],
         [],
     ]
+
+
+@pytest.mark.timeout(400)
+def test_containers_on_newer_engines_find_the_names_of_another_machine(machines, tmp_path, monkeypatch):
+    monkeypatch.setattr(routes, "TABLES", Path("/proc/thread-self/net/fib_trie"))
+    monkeypatch.setenv("DMS_PRIVATE_SUBNETS", str(SUBNET))
+    nodes = [Node(one, tmp_path / one.plan.name, "d" * 32) for one in machines]
+    for first, second in (nodes, nodes[::-1]):
+        older = first.serve("older")
+        plan = linked(nodes, {"": SUBNET})
+        newer = second.serve("newer")
+        told(nodes, plan)
+        for node, asker in ((first, older), (second, newer)):
+            assert [node.page(asker, name) for name in ("older", "newer.internal")] == ["older", "newer"], (
+                node.id
+            )
+        first.docker.leave(first.deployment)
+        assert [first.page(older, name) for name in ("older", "newer")] == ["older", ""]
+        for node, asker in ((first, older), (second, newer)):
+            node.docker.remove(asker)
+            node.docker.stand_by(wanted=False)
+            node.docker.remove_deployment(node.deployment)
+            assert node.containers() == []
+    assert len({one.docker.availability().router for one in nodes} - {""}) == 2

@@ -364,7 +364,7 @@ def test_an_unnamed_volume_has_one_writer(shop: Shop):
 
 @pytest.mark.long
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
-    def as_before(self: Networks, label: str) -> None:
+    def as_before(self: Networks, label: str, *more: object) -> None:
         did = shop.site.node.identity.did
         shop.engine.networks.create(
             network_name(did, label), labels={"dms.node": did, "dms.deployment": label}

@@ -82,5 +82,5 @@ def image(client: DockerClient) -> str:
     layer.add("bin/service", SERVICE.encode(), 0o755)
     layer.add("etc/nginx.conf", NGINX.encode())
     layer.add("etc/group", b"root:x:0:\n")
-    brought(client.api, IMAGE, layer, timeout_s=300, changes=["EXPOSE 8080 9999"])
+    brought(client.api, IMAGE, layer, timeout_s=300, changes=["EXPOSE 8080", "EXPOSE 9999"])
     return IMAGE

@@ -35,6 +35,8 @@ IN_USE = ("active endpoints", "network is being used")
 SPARE = "spare-"
 # The label of a usual network that was made for the firewall begins with this. It serves only guarded deployments.
 GUARDED = f"{SPARE}guarded-"
+# The label with the addresses that the node gives out. Podman does not tell which part of a subnet it keeps to itself.
+RANGE = f"{LABEL}.addresses"
 # Labels: the key of a network that an ensemble names, and the mark of the one in which the firewall is tested.
 NETWORK = f"{LABEL}.network"
 PROOF = f"{LABEL}.proof"
@@ -388,8 +390,11 @@ class Networks:
     ) -> None:
         refused: list[IPv4Network] = []
         while len(refused) < TRIES and (subnet := self._subnets.free(refused, planned)):
+            engines, nodes = halves(subnet)
             try:
-                self._created(name, labels, IPAMPool(str(subnet), halves(subnet)[0]), internal=internal)
+                self._created(
+                    name, {**labels, RANGE: nodes}, IPAMPool(str(subnet), engines), internal=internal
+                )
                 return
             except APIError as error:
                 if not any(mark in words(error) for mark in SUBNET_TAKEN):

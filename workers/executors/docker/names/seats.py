@@ -14,8 +14,9 @@ from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
 from workers.executors.docker.names.parts import Parts, Place
-from workers.executors.docker.names.separate import RANGE, Bridge
+from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.names.subnets import halves, subnets_of
+from workers.executors.docker.network import RANGE
 from workers.executors.docker.rules import state
 from workers.executors.docker.rules.seat import KEY, Seat, aliases
 

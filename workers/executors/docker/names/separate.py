@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network
-from typing import Any, Final
+from typing import Any
 
 from docker.errors import APIError
 from docker.types import IPAMPool
@@ -20,10 +20,8 @@ from workers.executors.base import LABEL, Cause, ExecutorError
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.names import routes
 from workers.executors.docker.names.subnets import subnets_of
-from workers.executors.docker.network import NETWORK, SUBNET_TAKEN, Networks, network_name
+from workers.executors.docker.network import NETWORK, RANGE, SUBNET_TAKEN, Networks, network_name
 
-# A label: in a subnet of the ensemble's choice, the addresses that the node gives out.
-RANGE: Final = f"{LABEL}.addresses"
 # The network of a deployment that has just been replaced goes within this time.
 LEAVING_S, LOOK_S = 20.0, 0.25
 Listed = Mapping[str, Any]
