@@ -16,6 +16,7 @@ from tests.integration.test_across_updates import applied, lines, settles, sprea
 from tests.integration.test_volumes_across import two_people_stay_apart
 from tests.support.history import runs_on, twice
 from tests.support.people import Person
+from tests.support.remains import routers
 from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
@@ -125,6 +126,32 @@ def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed,
     key, _ = finn.keeps(bed.sites[1])
     assert "loses all files that are not in a named volume" in finn.get(f"/deployments/{key}/events/").text
     finn.cli("stop", key, "--wait")
+
+
+@pytest.mark.parametrize("orchestrator", [0, 1])
+def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_has_a_firewall(
+    bed: Bed, tmp_path: Path, orchestrator: int
+) -> None:
+    here, places = bed.sites[orchestrator], dict(zip(("new", "old"), bed.sites, strict=True))
+    nodes = {name: {"allocations": [name], "peer": peer_of(site)} for name, site in places.items()}
+    tree = {"version": "V1", "allocations": dict.fromkeys(places, WEB), "nodes": nodes}
+    key = deploy(here, written(tmp_path, tree))["id"]
+    assert not any(routers(site) for site in bed.sites)
+    if orchestrator == 0:
+        assert "names do not reach" in here.cli("show", key).stdout
+    for name, site in places.items():
+        asks = ("timeout", "10", "wget", "-qO-", f"{site.url}/livez")
+        reached = here.cli("exec", key, name, "--", *asks, check=False).returncode == 0
+        assert reached is (name == "old" or site is here)
+    shut(here, key)
+
+
+def test_the_earlier_release_gets_no_work_that_asks_for_no_way_out(bed: Bed, tmp_path: Path) -> None:
+    here, there = bed.sites
+    nodes = {"one": {"allocations": ["web"], "peer": peer_of(there)}}
+    found = plan(here, written(tmp_path, {"egress": "none", "allocations": {"web": WEB}, "nodes": nodes}))
+    assert not found["placeable"]
+    assert "egress needs release 0.3.0" in json.dumps(found)
 
 
 def test_an_ended_site_is_served_no_longer(bed: Bed, tmp_path: Path) -> None:
