@@ -119,8 +119,10 @@ class Bed:
             wait_for(partial(_knows_release, other, site), what="the news of the upgrade", timeout_s=120)
 
     def readdress(self, site: BedSite) -> None:
-        """Give a site its other address."""
+        """Give a site its other address; return when the others know it."""
         site.address = self.cli("readdress", site.name)["address"]
+        for other in (one for one in self.sites if one is not site):
+            wait_for(partial(_knows_address, other, site), what="the news of the address", timeout_s=120)
 
     def mend(self) -> None:
         """Make every link whole and quick, and start what does not run."""
@@ -132,6 +134,11 @@ class Bed:
         for site in (*status["sites"], *status["workers"]):
             if site["state"] != "ready" or bool(site["docker"]) != site["engine"]:
                 self.cli("start", site["name"])
+
+
+def _knows_address(site: BedSite, other: BedSite) -> bool:
+    known = next(row for row in site.ask("/dms/node/peers/list")["Peers"] if row["did"] == other.did)
+    return any(f"//{other.address}:" in address for address in known["addresses"])
 
 
 def _knows_release(site: BedSite, other: BedSite) -> bool:
