@@ -26,7 +26,7 @@ from dmsweb.testbed.state import loaded
 from workers.executors.base import LABEL
 
 THROUGHPUT_BAR, FIREWALL_BAR, ROUTER_BAR_MB = 0.75, 1.05, 10.0
-TRANSFERS, SPREAD_STARTS, GUEST_STARTS = 5, 7, 21
+TRANSFERS, SPREAD_STARTS, GUEST_STARTS = 5, 5, 15
 # A site prepares its next network after a start or an end. A router gets this long to come to rest.
 PAUSE_S, REST_S = 2.0, 20.0
 

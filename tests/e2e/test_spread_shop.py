@@ -189,4 +189,6 @@ def test_nothing_is_left_after_the_end(shop: Shop) -> None:
 
 def runs_nothing(site: BedSite, key: str) -> bool:
     with closing(docker.APIClient(site.docker)) as engine:
-        return not routers(site) and not engine.containers(filters={"label": f"{LABEL}.deployment={key}"})
+        return not routers(site) and not engine.containers(
+            all=True, filters={"label": f"{LABEL}.deployment={key}"}
+        )
