@@ -20,6 +20,8 @@ from dmsweb.launch.processes import table
 from dmsweb.launch.report import StartFault
 from tests.support.identity_provider import identity_provider
 from tests.support.require import ROOT, require
+from workers.executors.docker.firewall import watchman
+from workers.executors.docker.router import container as router
 from workers.executors.process import cgroups, namespaces
 
 NAMES = ["python", "redis", "disk", "ports", "memory", "clock", "proxy", "docker"]
@@ -49,6 +51,11 @@ def test_a_missing_network_program_is_named_with_its_package(
     check = programs.for_networks()
     assert (check.ok, check.hint) == (False, f"apt-get install {package}")
     assert ("no firewall" in check.cost) is (program == "nft")
+
+
+def test_doctor_looks_for_the_programs_that_the_images_need() -> None:
+    assert router.IMAGE.needed == programs.ROUTER
+    assert programs.FIREWALL.items() <= watchman.IMAGE.needed.items()
 
 
 def test_a_docker_host_that_does_not_answer(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
