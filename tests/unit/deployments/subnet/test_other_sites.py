@@ -14,6 +14,7 @@ from deployments.remote.rules.leases import SILENT
 from deployments.remote.services.reports import report_answered, report_due
 from deployments.rules import states
 from deployments.selectors import warnings_of
+from deployments.subnet.overview import overview_of
 from deployments.subnet.rules.wire import Link, Plan, Report, Way
 from deployments.subnet.services import reported
 from node.actors.rules.envelope import Envelope
@@ -116,6 +117,12 @@ def test_a_site_speaks_only_for_its_own_nodes_and_a_broken_report_keeps_its_job(
     network = [false, {"member": pair.there.peer_id, "names": 7}]
     assert reports(pair.there, pair.deployment, pair.there.report(pair.deployment.pk, Network=network)) == ""
     assert Subnet.objects.get().reports == {here.node.peer_id: before}
+
+
+def test_the_overview_names_the_machine_of_another_site(pair: Pair) -> None:
+    names = {one.id: one.name for one in overview_of(pair.settle()).machines}
+    assert pair.there.peer_id in names
+    assert not names.keys() & names.values()
 
 
 def test_a_new_round_trip_is_stored_and_sends_no_plan(pair: Pair, here: House) -> None:
