@@ -103,7 +103,7 @@ def _network(key: str) -> str:
 def _machine_names(peer_ids: set[str]) -> dict[str, str]:
     """Return the name of each machine, with its site if that is another one and has a different name."""
     found, sites = {key: key for key in peer_ids}, SiteNames()
-    for key, name, did in Node..filter(peer_id__in=peer_ids).values_list("peer_id", "name", "site"):
+    for key, name, did in Node.known.filter(peer_id__in=peer_ids).values_list("peer_id", "name", "site"):
         site = sites.name(did)
         found[key] = name if site in ("", name) else f"{name} of {site}"
     return found
