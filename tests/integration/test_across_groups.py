@@ -86,6 +86,8 @@ def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> 
     homes = places(bed, key)
     assert len({site for (site,) in homes.values()}) == 2
 
+    seen: dict[str, Run] = {}
+
     def anew(size: int, *command: str) -> None:
         """Run a command, or kill a copy, and wait for the next run of the group."""
         before = containers(bed, key)
@@ -102,6 +104,8 @@ def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> 
             return fresh and status(one, key) == "Running"
 
         wait_for(replaced, what=f"a new run after {command or 'a kill'}", timeout_s=PATIENCE_S)
+        # An engine remembers only its last few hundred events.
+        seen.update({run.container: run for run in runs_since(bed, began)})
 
     anew(2)
     anew(2, "restart", key, "work-2", "--wait")
@@ -113,7 +117,8 @@ def test_a_group_over_sites_begins_anew_as_a_whole(bed: Bed, tmp_path: Path) -> 
     told = one.cli("exec", key, "work-2", "--", "cat", "/data/runs").stdout.splitlines()
     assert told == ["rank 1 of 2"] * 4 + ["rank 1 of 3"]
 
-    runs = runs_since(bed, began)
+    runs = sorted(seen.values())
+    assert all(run.until for run in runs[:8])
     assert len(runs) == 11
     for number in (2, 4, 6, 8):
         assert max(run.until for run in runs[:number]) < runs[number].since
