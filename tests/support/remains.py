@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Collection
-from contextlib import closing
+from contextlib import closing, suppress
 
 import docker
+from docker.errors import APIError
 
 from tests.support.namespaces import Namespace
 from tests.support.testbed import BedSite
@@ -23,9 +24,12 @@ def routers(site: BedSite) -> list[str]:
 
 def private_keys(site: BedSite) -> set[str]:
     """Return the WireGuard keys that the routers of a machine use."""
+    shown = []
     with closing(docker.DockerClient(site.docker)) as engine:
-        shown = [engine.containers.get(one).exec_run("wg show all private-key") for one in routers(site)]
-    return {one.output.decode().split()[-1] for one in shown if one.exit_code == 0}
+        for one in routers(site):
+            with suppress(APIError):  # the node may be replacing it
+                shown.append(engine.containers.get(one).exec_run("wg show all private-key"))
+    return {one.output.decode().split()[-1] for one in shown if one.exit_code == 0 and one.output.strip()}
 
 
 def remains(site: BedSite, keys: Collection[str] = ()) -> dict[str, list[str]]:
