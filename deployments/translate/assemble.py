@@ -40,8 +40,7 @@ def assemble(services: list[Service], project: str, notes: Notes, reach: tuple[i
     made = Names(notes)
     names = {service.name: made.take(service.name, service.path, service.mark) for service in services}
     for service in services:
-        if links := [f"{other}:{name}" for other, name in service.links if other in known and name != other]:
-            service.execution["links"] = links
+        _settle_links(service, known, notes)
         if other := shared_network(service.execution):
             service.execution["network_mode"] = f"{SHARED_NETWORK}{names[other]}"
     for service in services:
@@ -77,6 +76,18 @@ def _settle_network(service: Service, known: dict[str, Service], notes: Notes) -
         said = f"it has the network of {name[:60]}, which is on another node"
         notes.refuse(join(service.path, "network_mode"), service.mark, said, SAME_NODE)
     service.depends_on.setdefault(name, Wait(STARTED, service.mark))
+
+
+def _settle_links(service: Service, known: dict[str, Service], notes: Notes) -> None:
+    """Keep the links that give a service another name. Such a name does not reach another machine."""
+    links = [(other, name) for other, name in service.links if other in known and name != other]
+    for other, name in links:
+        if known[other].place.node != service.place.node:
+            said = f"it calls {other[:60]} {name[:60]!r}, which works only on the same node"
+            hint = f"make that name one of its `aliases`, or {SAME_NODE}"
+            notes.refuse(join(service.path, "links"), service.mark, said, hint)
+    if links:
+        service.execution["links"] = [f"{other}:{name}" for other, name in links]
 
 
 def _settle_dependencies(service: Service, known: dict[str, Service], notes: Notes) -> None:

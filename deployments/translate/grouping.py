@@ -146,7 +146,10 @@ def _joined(names: Sequence[str], ties: Iterator[tuple[str, str]]) -> list[list[
 
 
 def _ties(parts: Mapping[str, Part], sources: Sources, carried: Carried) -> Iterator[tuple[str, str]]:
-    """Yield the pairs of services that need one machine: they share a network, a volume or a written folder."""
+    """Yield the pairs of services that need one machine: they share a network, a volume or a written folder.
+
+    A link under another name ties them, too, because only the engine of the linking container knows that name.
+    """
     called = {part.text("container_name"): name for name, part in parts.items()}
     volumes: dict[str, str] = {}
     folders: list[tuple[str, str, bool]] = []
@@ -156,6 +159,9 @@ def _ties(parts: Mapping[str, Part], sources: Sources, carried: Carried) -> Iter
             other = mode.partition(":")[2]
             other = other if mode.startswith(SHARED_NETWORK) else called.get(other, other)
             yield name, other if other in parts else name
+        for other, _, alias in (link.partition(":") for link in part.texts("links")):
+            if other in parts and alias not in ("", other):
+                yield name, other
         for path, item in part.rows("volumes"):
             row = read_row(part.notes, path, item)
             if row is None or not row.source:

@@ -69,7 +69,7 @@ MEMBERS: fragments.Schema = {
     "stop_signal": fragments.text("docker: the signal that asks it to end; default: the image's"),
     GRACE: fragments.duration("docker: the time to end by itself, at most 10m; default: 10s"),
     "hostname": fragments.text("docker: its own host name; default: its dns_name"),
-    "network_aliases": fragments.items(fragments.TEXT, "docker: further names for others on the same node"),
+    "network_aliases": fragments.items(fragments.TEXT, "docker: further names by which others find it"),
     FILES: fragments.items(
         fragments.members(FILE, "a file", "path"),
         "docker: files that are put into the container before it starts",

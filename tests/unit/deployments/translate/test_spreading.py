@@ -47,6 +47,7 @@ def test_a_spread_file_gives_each_service_a_node_and_asks_for_different_machines
         ("container_name: vpn", "network_mode: 'container:vpn'", True),
         ("init: true", "network_mode: 'service:a'", True),
         ("init: true", "links: [a]", False),
+        ("init: true", "links: ['a:mysql']", True),
     ],
 )
 def test_only_what_shares_data_or_an_address_stays_together(a: str, b: str, together: bool) -> None:
@@ -79,6 +80,12 @@ def test_two_places_for_services_that_share_a_volume_are_refused() -> None:
     one = "{image: x, volumes: ['data:/a'], x-dms: {peer: %s}}"
     (error,) = translate(SPREAD + f"services:\n  a: {one % 'p1'}\n  b: {one % 'p2'}\n").errors
     assert (error.line, error.path) == (4, "services.b.x-dms.peer")
+
+
+def test_a_link_under_another_name_to_another_node_is_refused() -> None:
+    text = "services: {web: {image: a, links: ['db:mysql']}, db: {image: b, x-dms: {node: far}}}"
+    (error,) = translate(text).errors
+    assert error.path == "services.web.links"
 
 
 @pytest.mark.parametrize(("own", "said"), [("{sprad: true}", "no member"), ("{node: a}", "only a service")])
