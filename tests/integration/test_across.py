@@ -14,6 +14,7 @@ import docker
 import pytest
 import yaml
 
+from tests.support.remains import routers
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
@@ -138,7 +139,8 @@ def test_two_nodes_land_on_two_other_sites_answer_and_leave_nothing(idle: Bed, t
         (mine,) = asked(site, "/dms/node/allocations/list")["allocations"]
         assert (mine["deployment_id"], mine["status"]) == (key, "running")
         (committed, allocated), containers = held(site)
-        assert (allocated["cpu_cores"], allocated["ram_bytes"], len(containers)) == (0.6, 64 << 20, 1)
+        assert (allocated["cpu_cores"], allocated["ram_bytes"]) == (0.6, 64 << 20)
+        assert (len(containers), len(routers(site))) == (2, 1)
     shut(one, key)
     wait_for(lambda: [held(site) for site in idle.sites] == before, what="what was before", timeout_s=30)
 
