@@ -62,7 +62,8 @@ def test_a_machine_sends_from_its_changed_address(bare: World) -> None:
 
 def test_no_route_leads_out_of_the_namespaces(bare: World) -> None:
     routes = bare.internet.run("ip", "-4", "route", "show").splitlines()
-    assert {line.split()[2] for line in routes} == {one.plan.name for one in bare.machines}
+    devices = {line.partition(" dev ")[2].split()[0] for line in routes}
+    assert devices == {one.plan.name for one in bare.machines}
     assert not any(line.startswith("default") for line in routes)
 
 
