@@ -202,8 +202,13 @@ class AllowanceAdmin(ReadOnlyAdmin):
 class FirewallRuleAdmin(ReadOnlyAdmin):
     """Firewall rules of the nodes. Administrators change them on the page of a node's firewall."""
 
-    list_display = ["whom", "node", "reach", "allowed"]
+    list_display = ["whom", "node", "reach", "addresses"]
     list_select_related = ["node"]
+
+    @admin.display(description="allowed addresses")
+    def addresses(self, row: FirewallRule) -> str:
+        """Return the allowed addresses as one line."""
+        return ", ".join(row.allowed) or "none"
 
 
 @admin.register(Onboarding)

@@ -12,9 +12,14 @@ from deployments.models import Router, Subnet
 class SubnetAdmin(ReadOnlyAdmin):
     """The private networks of this site's deployments, with their plans."""
 
-    list_display = ["deployment", "troubles"]
+    list_display = ["deployment", "left_out"]
     list_select_related = ["deployment"]
     search_fields = ["deployment__id"]
+
+    @admin.display(description="machines that are left out")
+    def left_out(self, row: Subnet) -> str:
+        """Return the reasons for which machines are not in the network."""
+        return "; ".join(row.troubles.values()) or "none"
 
 
 @admin.register(Router)
