@@ -9,7 +9,6 @@ class Migration(migrations.Migration):
 
     dependencies = [
         ('deployments', '0059_subnet_clients'),
-        ('node', '0034_private_networks'),
     ]
 
     operations = [
