@@ -15,7 +15,7 @@ from datetime import datetime
 from enum import StrEnum
 from ipaddress import IPv4Address
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from deployments.allocation.rules.names import Layout, Naming
 from deployments.ensemble.members.networks import Attachment, Network
@@ -28,8 +28,10 @@ from deployments.outside import Command, Terminal
 from deployments.rules.failures import Cause as Cause  # noqa: PLC0414 - executors name it
 from deployments.rules.ports import PortBinding
 from deployments.secret.rules.masking import Covers
-from deployments.subnet.rules.wire import Plan, Report
 from node.firewall.rules.egress import Egress
+
+if TYPE_CHECKING:  # the executor `process` needs only the standard library, and these need pydantic
+    from deployments.subnet.rules.wire import Plan, Report
 
 LABEL = "dms"  # prefix of labels: dms.node, dms.deployment, dms.allocation, dms.execution, dms.attempt
 HEALTHCHECK = f"{LABEL}.healthcheck"

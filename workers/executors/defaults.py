@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Generator, Iterator, Sequence
+from typing import TYPE_CHECKING
 
 from deployments.allocation.rules.names import Layout
 from deployments.ensemble.members.starting import Hook
@@ -11,7 +12,6 @@ from deployments.logs.query import LogQuery
 from deployments.logs.text import plain
 from deployments.outside import Command
 from deployments.secret.rules.masking import Covers
-from deployments.subnet.rules.wire import Report
 from node.firewall.rules.egress import Egress
 from workers.executors import commands
 from workers.executors.base import (
@@ -23,6 +23,9 @@ from workers.executors.base import (
     Membership,
     Unnamed,
 )
+
+if TYPE_CHECKING:
+    from deployments.subnet.rules.wire import Report
 
 
 class Defaults(Executor):
@@ -51,8 +54,8 @@ class Defaults(Executor):
         """Do nothing, because the executions have no network."""
 
     def join(self, wish: Membership) -> Report:
-        """Report that the executions have no network."""
-        return Report(member=wish.member_id, problem=f"the executor {self.name} has no network")
+        """Refuse, because the executions have no network."""
+        raise ExecutorError(Cause.START_FAILED, f"the executor {self.name} has no network")
 
     def leave(self, deployment_id: str) -> None:
         """Do nothing, because the executions have no network."""
