@@ -327,3 +327,9 @@ def test_the_identity_provider(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "cannot be read" in told()
     assert "has no TLS" in told(ISSUER="http://id.example")
     assert "is no address" in told(ISSUER="id.example")
+
+
+def test_doctor_asks_for_the_programs_of_which_routers_are_made():
+    # The doctor runs before the environment exists, so it cannot import the executors' lists.
+    assert (programs.ROUTER, programs.CARRIER) == (router.PROGRAMS, router.CARRIER)
+    assert programs.FIREWALL.items() <= watchman.IMAGE.needed.items()
