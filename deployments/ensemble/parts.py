@@ -122,12 +122,12 @@ def with_environment(spec: AllocationSpec, values: Mapping[str, str]) -> Allocat
 
 
 def addresses_of(
-    ports: Mapping[str, Collection[Mapping[str, Any]]], hosts: Mapping[str, str]
+    ports: Mapping[str, Collection[Mapping[str, Any]]], hosts: Mapping[str, str], names: Mapping[str, str]
 ) -> dict[str, str]:
     """Return environment variables that say where the public ports of allocations are.
 
     They are called `DMS_WEB_HOST`, and `DMS_WEB_PORT_80` for each port `{public, private}`. `hosts` has the host of
-    each allocation.
+    each allocation, and `names` its name in the private network, which becomes `DMS_WEB_NAME`.
     """
     found = {}
     for name, given in ports.items():
@@ -137,6 +137,7 @@ def addresses_of(
             continue
         word = "".join(letter if letter.isalnum() else "_" for letter in name).upper()
         found[f"DMS_{word}_HOST"] = hosts[name]
+        found[f"DMS_{word}_NAME"] = names[name]
         for port in listed:
             found[f"DMS_{word}_PORT_{port['private']}"] = str(port["public"])
     return found

@@ -13,8 +13,8 @@ from django.conf import settings
 
 from capabilities.selectors import site_context
 from deployments.bids.services.bid_terms import hosts_of
-from deployments.firewall.rules import machine_address, told_openings, told_ports
-from deployments.models import Allocation, Deployment
+from deployments.firewall.rules import detoured, machine_address, told_openings, told_ports
+from deployments.models import Allocation, Deployment, Router
 from deployments.rules.states import ALLOCATION_TERMINAL
 from deployments.version.selectors import readable
 from node.firewall.addresses import is_local, resolved, routers
@@ -40,6 +40,13 @@ class _Instance(NamedTuple):
 def egress_of(deployment: Deployment, node: Node) -> Egress:
     """Return the firewall of a deployment on the node for which this process works."""
     return _Reaches(node).of(deployment)
+
+
+def environment_behind(egress: Egress, instance: Allocation, environment: Sequence[str]) -> list[str]:
+    """Return the variables of an instance, with addresses that it reaches from behind its firewall."""
+    routed = Router.objects.filter(deployment=instance.deployment_id, node=instance.node_id)
+    told = egress.guarded and any(told_ports(environment))
+    return detoured(environment, egress, resolved) if told and routed.exists() else list(environment)
 
 
 def running_on(node: Node) -> dict[str, Egress]:

@@ -118,6 +118,17 @@ def test_a_guest_reaches_its_own_published_ports_and_not_those_of_others(bed: Be
     shut(host, other["id"])
 
 
+def test_the_variables_of_a_port_that_stays_closed_lead_through_the_private_network(
+    bed: Bed, tmp_path: Path
+) -> None:
+    guest, host = bed.sites
+    ensemble = on(("web", host), ("db", guest))
+    ensemble["nodes"]["at-db"]["ports"][0]["public"] = 8099
+    key = deploy(guest, written(tmp_path, ensemble))["id"]
+    becomes(guest, key, {"$DMS_DB_HOST:$DMS_DB_PORT_80": True, f"{guest.address}:8099": False})
+    shut(guest, key)
+
+
 def test_an_update_of_an_own_deployment_closes_the_way_out_and_opens_it(bed: Bed, tmp_path: Path) -> None:
     host, named = bed.sites[1], {"name": "closing"}
     key = deploy(host, written(tmp_path, on(("web", host), metadata=named)))["id"]

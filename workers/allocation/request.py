@@ -18,7 +18,7 @@ from deployments.ensemble.document import volume_document
 from deployments.ensemble.members.execution import DEPLOYMENT_NETWORK
 from deployments.ensemble.members.starting import PRE_START
 from deployments.ensemble.model import AllocationSpec
-from deployments.firewall.selectors import egress_of
+from deployments.firewall.selectors import egress_of, environment_behind
 from deployments.image.kept import image_ran, image_to_run
 from deployments.models import Allocation, Deployment
 from deployments.rights.rules import LACKS, Rights
@@ -103,12 +103,15 @@ def request_of(allocation: Allocation, *, make_folders: bool = True) -> Executio
     params = personal(spec.execution.params)
     if spec.executor == "docker" and PRE_START in params:  # their containers have the same folders
         params = {**params, PRE_START: [personal(hook) for hook in params[PRE_START]]}
+    egress = _egress(allocation, joined)
+    if variables := params.get("environment"):
+        params = {**params, "environment": environment_behind(egress, allocation, [*map(str, variables)])}
     return ExecutionRequest(
         execution_id=allocation.execution_id,
         allocation_id=allocation.pk,
         deployment_id=allocation.deployment_id,
         network_of=joined.pk if joined else "",
-        egress=_egress(allocation, joined),
+        egress=egress,
         demand_proof=partial(demand_proof, allocation.node),
         attempt=allocation.attempt,
         node_did=allocation.node.identity.did,

@@ -162,13 +162,14 @@ def note_unkept(deployment: Deployment, rows: QuerySet[Allocation]) -> None:
 def environment_of(deployment: Deployment) -> dict[str, str]:
     """Return the environment variables with the addresses of all allocations' public ports."""
     placed = deployment.allocations.exclude(ports=[]).exclude(desired=Desired.RETIRE)
-    rows = list(placed.order_by("-name").values_list("name", "spec__copy_of", "ports", "node_id", "host"))
+    columns = ("name", "spec__copy_of", "dns_name", "ports", "node_id", "host")
+    rows = list(placed.order_by("-name").values_list(*columns))
     own = own_hosts(node_id for *_, node_id, _ in rows)
-    ports, hosts = {}, {}
-    for name, service, listed, node_id, host in rows:
+    ports, hosts, names = {}, {}, {}
+    for name, service, dns_name, listed, node_id, host in rows:
         for called in (name, service or name):  # the name of a service means its first copy
-            ports[called], hosts[called] = listed, own.get(node_id, host)
-    return addresses_of(ports, hosts)
+            ports[called], hosts[called], names[called] = listed, own.get(node_id, host), dns_name
+    return addresses_of(ports, hosts, names)
 
 
 def own_hosts(nodes: Iterable[UUID]) -> Mapping[UUID, str]:

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import sys
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 from django.utils import timezone
 
 from deployments.engine.advance import deployment_advance
+from deployments.firewall.rules import detoured
 from deployments.firewall.selectors import egress_of, running_on
 from deployments.models import Allocation
 from node.firewall import addresses
 from node.firewall.addresses import is_local, resolved
-from node.firewall.rules.egress import Egress, Proof, Reach
+from node.firewall.rules.egress import Egress, Opening, Proof, Reach
 from node.firewall.rules.openings import written
 from node.firewall.services import failure_accept, record, rule_change
 from node.models import Peer
@@ -148,3 +149,21 @@ def test_the_machine_knows_its_addresses_and_names():
     assert [is_local(IPv4Address(one)) for one in ("127.0.0.1", "192.0.2.1")] == [True, False]
     assert "127.0.0.1" in resolved("localhost")
     assert [resolved(""), resolved("192.0.2.1")] == [[], ["192.0.2.1"]]
+
+
+@pytest.mark.parametrize(
+    ("host", "port", "reach", "told"),
+    [
+        ("192.168.7.30", 20000, Reach.INTERNET, ("192.168.7.30", "20000")),
+        ("192.168.7.30", 8080, Reach.INTERNET, ("my-db", "5432")),
+        ("192.168.7.31", 20000, Reach.INTERNET, ("my-db", "5432")),
+        ("1.2.3.4", 8080, Reach.INTERNET, ("1.2.3.4", "8080")),
+        ("1.2.3.4", 8080, Reach.NOTHING, ("my-db", "5432")),
+    ],
+)
+def test_only_the_variables_of_a_closed_port_lead_through_the_private_network(host, port, reach, told):
+    egress = Egress(reach, (Opening(IPv4Network("192.168.7.30"), 20000),))
+    rest = ["DMS_MY_DB_NAME=my-db", "DMS_OLD_HOST=10.0.0.1", "DMS_OLD_PORT_80=80", "PLAIN"]
+    given = [f"DMS_MY_DB_HOST={host}", f"DMS_MY_DB_PORT_5432={port}", *rest]
+    wanted = [f"DMS_MY_DB_HOST={told[0]}", f"DMS_MY_DB_PORT_5432={told[1]}", *rest]
+    assert detoured(given, egress, resolved) == wanted

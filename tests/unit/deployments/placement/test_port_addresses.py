@@ -84,7 +84,7 @@ def test_it_goes_through_document_manifest_and_engine() -> None:
         id="a", type="service", node_id="n", handle={}, dns_name="db", status="running", ports=[port]
     )
     assert shown["ports"] == {"127.0.0.1:5432": 5432}
-    assert addresses_of({"db": [port]}, {"db": "192.0.2.1"}) == {}
+    assert addresses_of({"db": [port]}, {"db": "192.0.2.1"}, {"db": "db"}) == {}
     request = ExecutionRequest(
         execution_id="e",
         allocation_id="a",
