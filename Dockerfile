@@ -21,11 +21,11 @@ COPY . .
 RUN pip install --no-deps --no-build-isolation --root /product .
 
 FROM ${BASE}
-# busybox becomes the image dms.local/base:1, curl checks health, git reads repositories, pg_dump makes backups.
+# busybox becomes the image dms.local/base:1, curl checks health, git reads repositories, pg_dump and restic make backups.
 # The firewall and the routers of private networks are made of nft, ip, wg, wireguard-go and dnsmasq.
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
-        busybox-static ca-certificates curl git libgmp10 postgresql-client \
+        busybox-static ca-certificates curl git libgmp10 postgresql-client openssh-client restic \
         dnsmasq-base iproute2 nftables wireguard-go wireguard-tools \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=packages /opt/dmsweb /opt/dmsweb

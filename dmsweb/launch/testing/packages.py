@@ -32,6 +32,9 @@ WANTED = {
     "wireguard-go": ("wireguard-go",),
     "dnsmasq": ("dnsmasq-base",),
     "conntrack": ("conntrack",),
+    # Backups are restic's. The tests reach a repository over SFTP, too.
+    "restic": ("restic",),
+    "/usr/lib/openssh/sftp-server": ("openssh-sftp-server",),
     # The bench `network` measures with it.
     "iperf3": ("iperf3",),
     "qemu-system-x86_64": ("qemu-system-x86",),
@@ -57,7 +60,12 @@ WANTED = {
     "/usr/include/*/gmp.h": ("libgmp-dev",),
 }
 # Debian 12 has no Compose and no Buildx of today. They judge the translation and the builds.
-FROM_CONDA_FORGE = ("docker-compose", "docker-buildx")
+# MinIO is the S3 server for backups.
+FROM_CONDA_FORGE = {
+    "docker-compose": "docker-compose",
+    "docker-buildx": "docker-buildx",
+    "minio": "minio-server",
+}
 CONDA_FORGE = Path(sys.prefix, "conda-forge")
 SERVICES = ("docker", "redis-server", "postgresql", "docker-registry", "nginx", "caddy", "nftables", "iperf3")
 POLICY = Path("/usr/sbin/policy-rc.d")
@@ -82,7 +90,9 @@ def install() -> None:
 
 
 def _install_from_conda_forge() -> None:
-    names = [name for name in FROM_CONDA_FORGE if not (CONDA_FORGE / "bin" / name).exists()]
+    names = [
+        package for name, package in FROM_CONDA_FORGE.items() if not (CONDA_FORGE / "bin" / name).exists()
+    ]
     if not names:
         return
     if not shutil.which("micromamba"):
