@@ -1,1 +1,1 @@
-"""The periodic tasks of the site as the admin shows them, and the lease of the beat that sends them."""
+"""Things that recur: their times, the periodic tasks of the site, and the lease of the beat that sends them."""
