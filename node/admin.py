@@ -44,6 +44,7 @@ from node.models import (
     UsageSample,
     Volume,
 )
+from node.notice import admin as notices  # noqa: F401 - registers its pages
 from node.pages.panel import in_panel
 from node.pages.requests import done_told, invoke
 from node.pages.rules.states import state_of

@@ -13,6 +13,7 @@ from capabilities.models import Identity
 from node.allowance.models import Allowance as Allowance
 from node.firewall.models import FirewallRule as FirewallRule
 from node.image.models import Image as Image
+from node.notice.models import Notice as Notice
 from node.peers.models import Invitation as Invitation
 from node.peers.models import NetworkHost as NetworkHost
 from node.peers.models import Outgoing as Outgoing

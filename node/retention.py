@@ -107,6 +107,18 @@ RULES: list[Rule] = [
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
+    Aged(
+        model="node.Notice",
+        why="one for each person who is told something",
+        moment="created_at",
+        kept_s=NUMBERS.notices_kept_s,
+    ),
+    Newest(
+        model="node.Notice",
+        why="bounds the notices of a person whose work fails all the time",
+        per="to",
+        most=NUMBERS.notices_max,
+    ),
     Swept(
         model="node.SeenNonce",
         why="deleted some minutes after the envelope has expired, once a minute",

@@ -519,6 +519,9 @@ class Numbers(BidNumbers):
     periodic_noted_s: float = 15.0  # how often the last run of a periodic task is written
     worker_stop_s: float = 6.0  # then a worker that was asked to stop ends without the tasks that still run
 
+    # Notices.
+    notices_kept_s: float = 90 * 86_400.0
+    notices_max: int = 5_000
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0
     testbed_database_timeout_s: float = 30.0

@@ -1,0 +1,1 @@
+"""The kinds of notices, the addresses of channels, and the form of a webhook."""

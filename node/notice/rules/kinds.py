@@ -1,0 +1,73 @@
+"""The kinds of notices, and where each goes until a person chooses."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final
+
+# Every person has this capability. One who has lost it gets no notices.
+LISTENS: Final = "/dms/me/notice"
+# Operators and admins have this one.
+OPERATES: Final = "/dms/node/drain"
+
+
+class Kind(StrEnum):
+    """The event that a notice tells of. Webhooks and the command line use the values."""
+
+    ENDED = "ended"
+    FAILED = "failed"
+    RESTARTING = "restarting"
+    WENT_BACK = "went_back"
+    LEFT_QUEUE = "left_queue"
+    NEARLY_USED = "nearly_used"
+    MUST_MOVE = "must_move"
+    SHARED = "shared"
+    NODE_LOST = "node_lost"
+    SITE_LOST = "site_lost"
+    DISK_FULL = "disk_full"
+    FIREWALL_DOWN = "firewall_down"
+    BACKUP_FAILED = "backup_failed"
+    EXPIRING = "expiring"
+
+
+class Way(StrEnum):
+    """How a channel reaches its person. Everybody has one bell and one mail channel."""
+
+    BELL = "bell"
+    MAIL = "mail"
+    APPRISE = "apprise"
+    WEBHOOK = "webhook"
+
+
+@dataclass(frozen=True, slots=True)
+class About:
+    """The words for a kind. `trouble`: somebody has to act. `operators`: it concerns the site, not a person's work."""
+
+    label: str
+    trouble: bool = True
+    operators: bool = False
+
+
+ABOUT: Final[Mapping[Kind, About]] = {
+    Kind.ENDED: About("Work has ended", trouble=False),
+    Kind.FAILED: About("Work has failed"),
+    Kind.RESTARTING: About("A service keeps restarting"),
+    Kind.WENT_BACK: About("A change went back to an earlier version"),
+    Kind.LEFT_QUEUE: About("Work has left the queue", trouble=False),
+    Kind.NEARLY_USED: About("Time or quota is nearly used"),
+    Kind.MUST_MOVE: About("Work has to move"),
+    Kind.SHARED: About("Something is shared with you", trouble=False),
+    Kind.NODE_LOST: About("A node is lost", operators=True),
+    Kind.SITE_LOST: About("A site is lost", operators=True),
+    Kind.DISK_FULL: About("A disk is nearly full", operators=True),
+    Kind.FIREWALL_DOWN: About("A firewall is down", operators=True),
+    Kind.BACKUP_FAILED: About("A backup or its proof has failed", operators=True),
+    Kind.EXPIRING: About("A certificate or grant is about to end", operators=True),
+}
+
+
+def wanted(way: Way, choices: Mapping[str, bool], kind: Kind) -> bool:
+    """Say whether a channel takes a kind. Nobody has asked for mail, so it begins with trouble and ends of work."""
+    return choices.get(kind, way != Way.MAIL or ABOUT[kind].trouble or kind == Kind.ENDED)

@@ -1,0 +1,51 @@
+"""A cause is one notice for each person whom it concerns."""
+
+from __future__ import annotations
+
+from dmsweb.accounts.roles import role_assign
+from dmsweb.accounts.services import user_create, user_switch
+from node.models import Notice
+from node.notice.rules.kinds import Kind
+from node.notice.services import mended, mended_except, notify, notify_operators
+
+
+def told() -> list[tuple[str, str]]:
+    return sorted(Notice.objects.values_list("to__name", "title"))
+
+
+def test_the_same_cause_tells_each_person_once(people):
+    for name in ("bob", "bob", "alice"):
+        notify(people.identity(name), Kind.FAILED, key="k" * 500, title="web\nhas failed")
+    assert told() == [("alice", "web has failed"), ("bob", "web has failed")]
+
+
+def test_an_identity_without_an_account_is_told_nothing(people):
+    notify(people.node.identity, Kind.FAILED, key="a", title="failed")
+    notify(None, Kind.FAILED, key="a", title="failed")
+    assert told() == []
+
+
+def test_only_operators_and_admins_with_an_open_account_hear_of_the_site(people):
+    user_create("olga", role="operator")
+    user_switch(user_create("gone", role="operator"), False)
+    role_assign(user_create("former", role="operator"), "viewer")
+    notify_operators(Kind.NODE_LOST, key="n1", title="lost")
+    assert told() == [("alice", "lost"), ("olga", "lost")]
+
+
+def test_a_cause_that_comes_back_after_it_was_mended_is_a_new_notice(people):
+    def sweep(title: str) -> None:
+        for key in ("disk:a", "disk:b", "disk:c", "home"):
+            notify_operators(Kind.DISK_FULL, key=key, title=f"{title} {key}")
+
+    sweep("first")
+    mended(Kind.DISK_FULL, key="disk:a")
+    mended_except(Kind.DISK_FULL, keys=["disk:c"], prefix="disk:")
+    sweep("again")
+    assert [title for _, title in told() if "again" in title] == ["again disk:a", "again disk:b"]
+
+
+def test_a_repeated_cause_costs_one_query(people, django_assert_num_queries):
+    notify_operators(Kind.NODE_LOST, key="n1", title="lost")
+    with django_assert_num_queries(1):
+        notify_operators(Kind.NODE_LOST, key="n1", title="lost")
