@@ -19,6 +19,7 @@ from capabilities.rules.refusal import Refusal
 from capabilities.services import audit, is_root
 from node.allowance.rules import read
 from node.allowance.services import everybody_set
+from node.backup import admin as backup  # noqa: F401 - registers its pages
 from node.machine.views import node_offboard, node_onboard
 from node.models import (
     Allowance,

@@ -11,6 +11,9 @@ from django.utils import timezone
 from capabilities.audit.recorder import Recorded, RecordedRows
 from capabilities.models import Identity
 from node.allowance.models import Allowance as Allowance
+from node.backup.models import BackupRepository as BackupRepository
+from node.backup.models import BackupRun as BackupRun
+from node.backup.models import Snapshot as Snapshot
 from node.firewall.models import FirewallRule as FirewallRule
 from node.image.models import Image as Image
 from node.notice.models import Notice as Notice

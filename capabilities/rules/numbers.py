@@ -522,6 +522,19 @@ class Numbers(BidNumbers):
     # Notices.
     notices_kept_s: float = 90 * 86_400.0
     notices_max: int = 5_000
+
+    # Backups by restic.
+    backup_look_s: float = 30.0  # between two looks whether a backup or a proof is due
+    backup_answer_s: float = 25.0  # the repository's server must show the repository within this time
+    backup_lock_wait_s: float = 2_400.0  # longer than the half hour after which restic calls any lock stale
+    backup_step_s: float = 24 * 3_600.0  # the longest run of restic
+    backup_proof_s: float = 7 * 24 * 3_600.0
+    backup_proof_parts: int = 4  # so many proofs together read all data of the repository
+    backup_proof_bytes: int = 10 * (1 << 30)  # a proof restores volumes until they add up to this
+    backup_recent_s: float = 48 * 3_600.0  # younger snapshots stay whatever the keep rules say
+    backup_late_s: float = 6 * 3_600.0  # a backup that has not ended so long after its time is overdue
+    backup_runs_kept: int = 100
+
     # Test-beds.
     testbed_engine_timeout_s: float = 60.0
     testbed_database_timeout_s: float = 30.0

@@ -71,6 +71,7 @@ RULES: Final = (
     ),
     Rule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),
     DATABASES,
+    Rule("restic's cache, and the files that a backup or a proof is working on", ("work/backups",)),
     Rule("logs of the site's processes", ("log",)),
     Rule("the state of the running site, with the ports that it remembers", ("run",)),
     Rule(

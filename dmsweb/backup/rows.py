@@ -16,7 +16,7 @@ from deployments.models import Allocation, DeploymentEvent, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from dmsweb.backup.contents import LeftOut
-from node.models import Node
+from node.backup.services import site_did
 from workers.files.results import results_of
 from workers.files.store import Store
 from workers.log.files import MISSING
@@ -24,11 +24,6 @@ from workers.log.storage import attempt_folder
 
 NOT_HELD: Final = "not in the backup from which this site was restored"
 NO_IMAGE: Final = f"its file was {NOT_HELD}: delete it, and add it again with {DMS} vm image add"
-
-
-def site_did() -> str:
-    """Return the DID of the site. A backup may come before the migrations, so this reads one column."""
-    return Node.objects.order_by("created_at", "pk").values_list("identity__did", flat=True).first() or ""
 
 
 def image_files(home: Path) -> dict[str, Path]:

@@ -18,9 +18,10 @@ from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from dmsweb.backup import archive, databases
 from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, Contents, Rule, contents_of
-from dmsweb.backup.rows import image_files, site_did
+from dmsweb.backup.rows import image_files
 from dmsweb.database import schema
 from dmsweb.home import Home
+from node.backup.services import site_did
 
 
 def save(

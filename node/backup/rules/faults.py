@@ -1,0 +1,95 @@
+"""Says in plain words why restic has failed."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Final
+
+from capabilities.rules.refusal import Refusal
+from node.backup.rules.location import Location
+
+LOCKED: Final = "repository_locked"
+MISSING: Final = "repository_missing"
+WRONG_KEY: Final = "wrong_key"
+SAID_MAX: Final = 300
+# Code, restic's words, the fault, and what helps. The first that matches counts: restic ends many faults with the
+# question whether there is a repository.
+KNOWN: Final = (
+    (
+        WRONG_KEY,
+        "wrong password",
+        "the key does not open the repository",
+        "give the key that its set-up showed",
+    ),
+    (LOCKED, "already locked", "another program has locked the repository", "try again when that has ended"),
+    (
+        "wrong_host_key",
+        "host key verification failed|no matching host key",
+        "the SFTP server has another host key than the given one",
+        "if the server has a new key, give that one",
+    ),
+    (
+        "repository_denied",
+        r"access ?denied|access key id|signature we calculated|permission denied \(",
+        "the repository's server refuses the credentials",
+        "check them, and their rights there",
+    ),
+    (
+        "repository_unreachable",
+        "connection refused|no such host|could not resolve|timed out|i/o timeout|unreachable|no route to|x509:",
+        "the repository's server cannot be reached",
+        "check its address, its certificate and the network",
+    ),
+    ("disk_full", "no space left|quota exceeded", "a disk is full", "free some space, or keep fewer backups"),
+    (
+        "repository_denied",
+        "permission denied|read-only file system",
+        "the site may not use a file or folder",
+        "give the site's user the right to it",
+    ),
+    (
+        MISSING,
+        "is there a repository|repository does not exist",
+        "there is no repository at this address",
+        "check the address, and whether its disk is mounted",
+    ),
+    (
+        "snapshot_missing",
+        "no matching id|invalid id|failed to find snapshot",
+        "the repository does not have this backup",
+        "choose another one",
+    ),
+    (
+        "repository_damaged",
+        "contains errors|ciphertext verification|does not match|invalid data|not found in (index|repository)",
+        "the repository is damaged",
+        "check its disk, and set up backups at a new address",
+    ),
+)
+
+
+def refusal_of(errors: str, location: Location) -> Refusal:
+    """Return the refusal for what a failed restic has written. Its text holds no key and no credential."""
+    lines = [_plain(line) for line in errors.splitlines() if line.strip()] or ["it gave no reason"]
+    for code, pattern, fault, hint in KNOWN:
+        if found := [line for line in lines if re.search(pattern, line, re.IGNORECASE)]:
+            said = "" if code in (WRONG_KEY, MISSING) else f" ({_masked(found[0], location)})"
+            return Refusal(code, fault + said, status=409, hint=hint)
+    last = next((line for line in lines if line.startswith("Fatal")), lines[-1])
+    return Refusal("restic_failed", f"restic failed: {_masked(last, location)}", status=409)
+
+
+def _plain(line: str) -> str:
+    """Return the message of a line, which newer releases of restic write as JSON."""
+    try:
+        document = json.loads(line)
+        return " ".join(str(document.get("message") or document["error"]["message"]).split())
+    except (ValueError, KeyError, TypeError, AttributeError):
+        return line.strip()
+
+
+def _masked(line: str, location: Location) -> str:
+    for secret in filter(None, (location.key, location.secret_key, location.access_key)):
+        line = line.replace(secret, "***")
+    return line.removeprefix("Fatal: ")[:SAID_MAX]

@@ -1,0 +1,99 @@
+"""The address of a repository, and what opens it."""
+
+from __future__ import annotations
+
+import posixpath
+import re
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final
+
+from capabilities.rules.refusal import Reason, Refusal
+
+ADDRESS_MAX: Final = 500
+FORMS: Final = "write /a/folder, s3:https://HOST/BUCKET or sftp://USER@HOST/FOLDER"
+# A host or a user never begins with a dash, which ssh would read as an option.
+HOST: Final = r"(?P<host>[A-Za-z0-9][A-Za-z0-9.-]*|\[[0-9A-Fa-f:]+\])"
+PORT: Final = r"(?::(?P<port>[0-9]{1,5}))?"
+USER: Final = r"(?P<user>[A-Za-z0-9_][A-Za-z0-9_.-]*)"
+S3: Final = re.compile(rf"s3:(?:https?://)?{HOST}{PORT}/(?P<path>[A-Za-z0-9][A-Za-z0-9_./-]*)")
+SFTP: Final = (
+    re.compile(rf"sftp://{USER}@{HOST}{PORT}/(?P<path>[A-Za-z0-9_./-]+)"),
+    re.compile(rf"sftp:{USER}@{HOST}:(?P<path>[A-Za-z0-9_./-]+)"),
+)
+HOST_KEY: Final = re.compile(r"(?:^|\s)((?:ssh|ecdsa)-[a-z0-9-]+) (AAAA[A-Za-z0-9+/]+={0,2})(?:\s|$)")
+
+
+class Kind(StrEnum):
+    """The kinds of places that hold a repository."""
+
+    FOLDER = "folder"
+    S3 = "s3"
+    SFTP = "sftp"
+
+
+@dataclass(frozen=True, slots=True)
+class Address:
+    """The parts of an address in restic's notation. With SFTP, a relative `path` begins at the user's home."""
+
+    kind: Kind
+    path: str
+    host: str = ""
+    port: int = 0
+    user: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Location:
+    """A repository with all that opens it. `key` decrypts it; the other members admit the site to its server."""
+
+    address: str
+    key: str = field(repr=False)
+    access_key: str = field(default="", repr=False)
+    secret_key: str = field(default="", repr=False)
+    region: str = ""
+    ssh_key: str = field(default="", repr=False)
+    host_key: str = ""
+
+    def checked(self) -> Address:
+        """Return the parts of the address. Raises Refusal if something that its kind needs is missing."""
+        address = address_of(self.address)
+        if not self.key or not self.key.isprintable():
+            raise invalid("key", "the repository's key is missing", "give the key as one line of text")
+        # Without both, restic would look for other credentials, at last at the metadata address of a cloud.
+        pair = (self.access_key, self.secret_key)
+        if address.kind is Kind.S3 and not all(one.strip() and one.isprintable() for one in pair):
+            raise invalid("secret_key", "S3 needs an access key and its secret key", "give both")
+        if not re.fullmatch(r"[A-Za-z0-9_-]*", self.region):
+            raise invalid("region", "the region is not a name", "write it as in eu-central-1")
+        if address.kind is Kind.SFTP:
+            host_key_of(self.host_key)
+            if "PRIVATE KEY" not in self.ssh_key:
+                raise invalid("ssh_key", "SFTP needs a private SSH key", "give one without a passphrase")
+        return address
+
+
+def address_of(text: str) -> Address:
+    """Return the parts of an address. Raises Refusal, which does not quote it: it might hold a password."""
+    if len(text) <= ADDRESS_MAX and text.isprintable():
+        if text.startswith("/"):
+            return Address(Kind.FOLDER, posixpath.normpath(text))
+        for kind, pattern in ((Kind.S3, S3), *((Kind.SFTP, one) for one in SFTP)):
+            parts = found.groupdict("") if (found := pattern.fullmatch(text)) else {}
+            if parts and (port := int(parts.get("port") or 0)) < 1 << 16:
+                return Address(kind, parts["path"], parts["host"].strip("[]"), port, parts.get("user", ""))
+    raise invalid("address", "this is not the address of a repository", FORMS)
+
+
+def host_key_of(text: str) -> str:
+    """Return the type and the public key from a line of `ssh-keyscan`, of `known_hosts` or of a `.pub` file."""
+    if found := HOST_KEY.search(text):
+        return f"{found[1]} {found[2]}"
+    hint = "give the line of the server's /etc/ssh/ssh_host_ed25519_key.pub, which begins with ssh-ed25519"
+    raise invalid("host_key", "SFTP needs the public key of the server", hint)
+
+
+def invalid(member: str, fault: str, hint: str) -> Refusal:
+    """Return the refusal of one member of the settings."""
+    reason = Reason("invalid", fault, path=member, hint=hint)
+    return Refusal("invalid_request", fault, hint=hint, reasons=(reason,))

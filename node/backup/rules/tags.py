@@ -1,0 +1,29 @@
+"""The tags of a snapshot. They say all that its row says, so a restored site learns the rows from the repository."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import asdict, dataclass, fields
+from typing import Self
+
+
+@dataclass(frozen=True, slots=True)
+class Tags:
+    """`site` and `owner` are DIDs. The snapshot of the site itself has no `node`, `folder` and `name`."""
+
+    site: str = ""
+    reason: str = ""
+    node: str = ""
+    folder: str = ""
+    name: str = ""
+    owner: str = ""
+
+    def words(self) -> list[str]:
+        """Return the tags as restic takes them."""
+        return [f"{name}={value}" for name, value in asdict(self).items() if value]
+
+    @classmethod
+    def read(cls, words: Iterable[str]) -> Self:
+        """Return what the tags of a snapshot say. Those that other programs have set are ignored."""
+        given = {name: value for name, _, value in (word.partition("=") for word in words)}
+        return cls(**{one.name: given.get(one.name, "") for one in fields(cls)})

@@ -1,0 +1,92 @@
+"""The wrapper drives a real restic."""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import signal
+
+import psutil
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from node.backup.rules.location import Location
+from node.backup.rules.tags import Tags
+from node.workers import stopping
+from tests.support.require import require
+from workers.backup.restic import Restic
+
+TAGS = Tags(site="did:key:z6Mk", reason="request", node="1", folder="ab", name="data")
+
+
+@pytest.fixture(scope="module")
+def restic(tmp_path_factory):
+    require("restic")
+    folder = tmp_path_factory.mktemp("restic")
+    made = Restic(Location(str(folder / "repository"), "the key"), folder / "a folder")
+    made.init()
+    return made
+
+
+@pytest.fixture(scope="module")
+def saved(restic):
+    folder = restic.folder.parent / "-data"
+    (folder / "inner").mkdir(parents=True)
+    (folder / "inner" / "large").write_bytes(os.urandom(1 << 20))
+    (folder / "note").write_text("hello")
+    folder.chmod(0o750)
+    return restic.backup(folder, TAGS)
+
+
+def test_a_folder_comes_back_with_its_mode(restic, saved, tmp_path):
+    assert (saved.root, saved.files, saved.size_bytes, saved.unread) == ("-data", 2, (1 << 20) + 5, ())
+    restic.restore(saved.id, tmp_path, verify=True)
+    assert (tmp_path / "-data" / "note").read_text() == "hello"
+    assert (tmp_path / "-data").stat().st_mode & 0o777 == 0o750
+
+
+def test_a_snapshot_is_listed_with_its_tags_and_files(restic, saved):
+    (stored,) = restic.snapshots()
+    assert (stored.id[:8], stored.root, stored.tags) == (saved.id[:8], "-data", TAGS)
+    assert [one.path for one in restic.ls(saved.id, "/-data")] == ["/-data", "/-data/inner", "/-data/note"]
+
+
+def test_a_wrong_key_and_a_missing_repository_are_told_apart(restic, tmp_path):
+    codes = []
+    for location in (Location(restic.location.address, "another"), Location(str(tmp_path), "the key")):
+        with pytest.raises(Refusal) as refused:
+            dataclasses.replace(restic, location=location).identity()
+        codes.append(refused.value.code)
+    assert codes == ["wrong_key", "repository_missing"]
+
+
+def reading(restic, saved):
+    """Return a dump that has begun, and its process, which holds a lock."""
+    chunks = restic.dump(saved.id, "/-data/inner/large")
+    next(chunks)
+    (process,) = [one for one in psutil.Process().children() if one.name() == "restic"]
+    return chunks, process
+
+
+def test_a_worker_that_stops_ends_restic_whose_command_line_has_no_key(restic, saved):
+    chunks, process = reading(restic, saved)
+    assert "the key" not in " ".join(process.cmdline())
+    stopping.STOPPING.set()
+    try:
+        with pytest.raises(stopping.Interrupted):
+            list(chunks)
+    finally:
+        stopping.STOPPING.clear()
+    assert not process.is_running()
+
+
+@pytest.mark.long
+def test_the_lock_of_a_killed_restic_is_removed(restic, saved):
+    chunks, process = reading(restic, saved)
+    process.send_signal(signal.SIGKILL)
+    with pytest.raises(Refusal):
+        list(chunks)
+    locks = restic.folder.parent / "repository" / "locks"
+    assert list(locks.iterdir())
+    restic.check()
+    assert not list(locks.iterdir())

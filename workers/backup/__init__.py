@@ -1,0 +1,1 @@
+"""Saves the site and its volumes with restic, and proves the backups."""

@@ -1,0 +1,309 @@
+"""Runs restic, release 0.14 or later. Nothing here needs Django, because a restore begins without a site.
+
+Every method raises Refusal in plain words, and Interrupted when the worker stops. The key and the credentials travel
+in the environment and in private files: every user of the machine can read command lines.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import select
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from node.backup.rules.faults import LOCKED, refusal_of
+from node.backup.rules.location import Address, Kind, Location, host_key_of
+from node.backup.rules.snapshots import Entry, Saved, Stored
+from node.backup.rules.tags import Tags
+from node.workers.stopping import leave_if_stopping, pause
+
+# A snapshot builds on the last one of the same host and folder, and a container's host name changes.
+HOST: Final = "dms"
+INHERITED: Final = re.compile(r"PATH|TMPDIR|SSL_CERT_(FILE|DIR)|(https?|no)_proxy", re.IGNORECASE)
+SSH_OPTIONS: Final = (
+    "BatchMode=yes",
+    "IdentitiesOnly=yes",
+    "StrictHostKeyChecking=yes",
+    "GlobalKnownHostsFile=/dev/null",
+    "HostKeyAlias=repository",
+    "ConnectTimeout=15",
+    "ServerAliveInterval=30",
+)
+INCOMPLETE: Final = 3  # restic's exit code for a snapshot that lacks some files
+LOOK_S: Final = 0.2
+END_S: Final = 3.0
+CHUNK: Final = 1 << 20
+ERRORS_MAX: Final = 1 << 20
+FORGET_AT_ONCE: Final = 500
+
+
+@dataclass(frozen=True, slots=True)
+class Restic:
+    """One repository. `folder` is a private place for restic's cache and for the files that ssh needs.
+
+    Without `locks`, restic only reads, and the locks of a lost machine are not in its way. `wrap` is a command that
+    becomes restic, such as `unshare`.
+    """
+
+    location: Location
+    folder: Path
+    locks: bool = True
+    wrap: tuple[str, ...] = ()
+
+    def identity(self) -> str:
+        """Return the repository's id, which shows within a short time that the address and the key are right."""
+        output = self._output("cat", "config", "--no-lock", within_s=NUMBERS.backup_answer_s)
+        return str(json.loads(b"".join(output))["id"])
+
+    def init(self) -> None:
+        """Make the repository."""
+        self._run("init", within_s=NUMBERS.backup_answer_s)
+
+    def backup(
+        self,
+        folder: Path,
+        tags: Tags,
+        *,
+        beside: Sequence[str] = (),
+        exclude: Sequence[str] = (),
+        parent: str = "",
+    ) -> Saved:
+        """Save a folder as /NAME, so that its own owner and mode are kept. Links are not followed.
+
+        `beside` names more things in the folder above. restic does not read again what has not changed since `parent`,
+        which by default is the last snapshot of the same paths.
+        """
+        options = [*(f"--tag={word}" for word in tags.words()), *(f"--exclude={one}" for one in exclude)]
+        options += [f"--parent={parent}"] if parent else []
+        unread: list[str] = []
+        arguments = ("backup", "--quiet", f"--host={HOST}", *options, "--", folder.name, *beside)
+        *_, summary = self._documents(*arguments, cwd=folder.parent, unread=unread)
+        numbers = (summary[name] for name in ("total_files_processed", "total_bytes_processed", "data_added"))
+        files, size, added = map(int, numbers)
+        # A file that its workload has deleted in the meantime is no loss.
+        lost = tuple(name for name in dict.fromkeys(unread) if not _is_gone(folder.parent / name))
+        return Saved(summary["snapshot_id"], folder.name, files, size, added, lost)
+
+    def snapshots(self) -> list[Stored]:
+        """Return all snapshots, the oldest first."""
+        listed = json.loads(b"".join(self._output("snapshots", "--json", "--no-lock"))) or []
+        found = [
+            Stored(
+                one["id"],
+                Path(one["paths"][0]).name,
+                datetime.fromisoformat(one["time"]),
+                Tags.read(one.get("tags") or ()),
+            )
+            for one in listed
+        ]
+        return sorted(found, key=lambda one: one.at)
+
+    def ls(self, snapshot: str, folder: str = "") -> Iterator[Entry]:
+        """Yield all entries of a snapshot, or `folder` (/ROOT/..) and what lies directly in it."""
+        for one in self._documents("ls", "--no-lock", "--", snapshot, *filter(None, [folder])):
+            if "path" in one:
+                size, mode, uid, gid = (int(one.get(name, 0)) for name in ("size", "mode", "uid", "gid"))
+                yield Entry(
+                    one["path"],
+                    one["type"],
+                    size,
+                    mode & 0o777,
+                    uid,
+                    gid,
+                    datetime.fromisoformat(one["mtime"]),
+                )
+
+    def dump(self, snapshot: str, path: str) -> Generator[bytes, None, None]:
+        """Yield the content of a file (/ROOT/..), or a folder as a tar archive."""
+        return self._output("dump", "--", snapshot, path)
+
+    def restore(
+        self, snapshot: str, target: Path, *, include: Sequence[str] = (), verify: bool = False
+    ) -> None:
+        """Write the files of a snapshot to `target`/ROOT. Only root restores their owners.
+
+        `include` has restic's patterns. With `verify`, restic reads the files again and compares their checksums.
+        """
+        options = [f"--include={one}" for one in include] + ["--verify"] * verify
+        self._run("restore", f"--target={target}", *options, "--", snapshot)
+
+    def forget(self, snapshots: Sequence[str]) -> None:
+        """Delete snapshots. Their data stays until `prune`."""
+        for first in range(0, len(snapshots), FORGET_AT_ONCE):
+            self._run("forget", "--", *snapshots[first : first + FORGET_AT_ONCE])
+
+    def prune(self) -> None:
+        """Delete the data that no snapshot needs."""
+        self._run("prune")
+
+    def check(self, part: int = 1, of: int = 1) -> None:
+        """Check the structure of the repository, and read one part of its data."""
+        self._run("check", f"--read-data-subset={part}/{of}")
+
+    def _run(self, *arguments: str, within_s: float | None = None) -> None:
+        for _ in self._output(*arguments, within_s=within_s):
+            pass
+
+    def _documents(
+        self, command: str, *arguments: str, cwd: Path | None = None, unread: list[str] | None = None
+    ) -> Iterator[dict[str, Any]]:
+        with closing(self._output(command, "--json", *arguments, cwd=cwd, unread=unread)) as output:
+            yield from (json.loads(line) for line in _lines(output) if line.startswith(b"{"))
+
+    def _output(
+        self,
+        *arguments: str,
+        cwd: Path | None = None,
+        within_s: float | None = None,
+        unread: list[str] | None = None,
+    ) -> Generator[bytes, None, None]:
+        """Yield what restic prints. A locked repository is freed of the locks of dead programs, and waited for."""
+        until, wait_s = time.monotonic() + NUMBERS.backup_lock_wait_s, 0.0
+        while True:
+            try:
+                yield from self._once(arguments, cwd, within_s or NUMBERS.backup_step_s, unread)
+                return
+            except Refusal as refusal:
+                if refusal.code != LOCKED or time.monotonic() > until:
+                    raise
+            pause(wait_s)
+            wait_s = min(2 * wait_s + 1, 30)
+            self._run("unlock")
+
+    def _once(
+        self, arguments: Sequence[str], cwd: Path | None, within_s: float, unread: list[str] | None
+    ) -> Iterator[bytes]:
+        leave_if_stopping()
+        until = time.monotonic() + within_s
+        with self._command() as (command, variables), tempfile.TemporaryFile(dir=self.folder) as errors:
+            with _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno()) as process:
+                assert process.stdout is not None
+                waiting = select.poll()
+                waiting.register(process.stdout, select.POLLIN)
+                while not (late := time.monotonic() > until):
+                    leave_if_stopping()
+                    if not waiting.poll(LOOK_S * 1000):
+                        continue
+                    if not (chunk := os.read(process.stdout.fileno(), CHUNK)):
+                        process.wait()
+                        break
+                    yield chunk
+            errors.seek(max(0, os.fstat(errors.fileno()).st_size - ERRORS_MAX))
+            said = errors.read().decode(errors="replace")
+        if late:
+            raise refusal_of(f"{said}\nit timed out after {within_s:.0f} s", self.location)
+        if unread is not None and process.returncode == INCOMPLETE:
+            unread += _items(said)
+        elif process.returncode:
+            leave_if_stopping()
+            raise refusal_of(said, self.location)
+
+    @contextmanager
+    def _command(self) -> Iterator[tuple[list[str], dict[str, str]]]:
+        """Yield the beginning of a command line, and its environment."""
+        given, address = self.location, self.location.checked()
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        command = [*self.wrap, _program("restic", "restic"), *([] if self.locks else ["--no-lock"])]
+        variables = {name: value for name, value in os.environ.items() if INHERITED.fullmatch(name)} | {
+            "HOME": str(self.folder),
+            "RESTIC_CACHE_DIR": str(self.folder / "cache"),
+            "RESTIC_REPOSITORY": given.address,
+            "RESTIC_PASSWORD": given.key,
+        }
+        if address.kind is Kind.S3:
+            variables |= {"AWS_ACCESS_KEY_ID": given.access_key, "AWS_SECRET_ACCESS_KEY": given.secret_key}
+            variables |= {"AWS_DEFAULT_REGION": given.region}
+        if address.kind is not Kind.SFTP:
+            yield command, variables
+            return
+        with tempfile.TemporaryDirectory(prefix="ssh-", dir=self.folder) as private:
+            yield [*command, f"--option=sftp.command={_ssh(address, given, Path(private))}"], variables
+
+
+def _ssh(address: Address, given: Location, folder: Path) -> str:
+    """Return a script that connects to the SFTP server, and believes only the given host key."""
+    options = " ".join(f"-o {one}" for one in (*SSH_OPTIONS, "UserKnownHostsFile=known"))
+    server = f"-p {address.port or 22} -l {address.user} {address.host}"
+    _program("ssh", "openssh-client")
+    texts = {
+        "key": given.ssh_key.replace("\r", "").strip(),
+        "known": f"repository {host_key_of(given.host_key)}",
+        # ssh and restic each split paths with spaces in their own way.
+        "connect": f'cd "$HOME/{folder.name}" && exec ssh -F /dev/null -i key {options} {server} -s sftp',
+    }
+    for name, text in texts.items():
+        (folder / name).touch(mode=0o600)
+        (folder / name).write_text(f"{text}\n")
+    return f"sh -c '. ~/{folder.name}/connect'"
+
+
+def _program(name: str, package: str) -> str:
+    if path := shutil.which(name):
+        return path
+    hint = f"install it on the site's first machine (Debian: apt-get install {package})"
+    raise Refusal("tool_missing", f"{name} is not installed", status=409, hint=hint)
+
+
+@contextmanager
+def _started(
+    command: list[str], variables: dict[str, str], cwd: Path, errors: int
+) -> Iterator[subprocess.Popen[bytes]]:
+    """Run restic for the time of the block. It removes its lock on SIGINT, which it also gets if this process dies."""
+    guard = [path, "--pdeathsig", "INT"] if (path := shutil.which("setpriv")) else []
+    try:
+        process = subprocess.Popen(
+            [*guard, *command],
+            env=variables,
+            cwd=cwd,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+        )
+    except OSError as error:
+        raise Refusal("restic_failed", f"restic cannot start: {error}", status=409) from None
+    with process:
+        try:
+            yield process
+        finally:
+            process.send_signal(signal.SIGINT)
+            with suppress(subprocess.TimeoutExpired):
+                process.communicate(timeout=END_S)
+            process.kill()
+
+
+def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    rest = b""
+    for chunk in chunks:
+        *whole, rest = (rest + chunk).split(b"\n")
+        yield from whole
+    yield rest
+
+
+def _items(errors: str) -> list[str]:
+    """Return the paths that the errors of a backup name."""
+    found = []
+    for line in errors.splitlines():
+        with suppress(ValueError, KeyError, TypeError):
+            found.append(str(json.loads(line)["item"]))
+    return found
+
+
+def _is_gone(path: Path) -> bool:
+    try:
+        path.lstat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError | NotADirectoryError)
+    return False
