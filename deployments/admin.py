@@ -15,6 +15,7 @@ from django.utils.safestring import SafeString
 from capabilities.admin import ReadOnlyAdmin, one_of
 from capabilities.caller import identity_of
 from capabilities.paging import under
+from deployments.array import admin as _array  # noqa: F401
 from deployments.ensemble.model import EXECUTORS, AllocationType
 from deployments.models import (
     DOCUMENTS,

@@ -291,6 +291,7 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         "outcome": ["exact", "in"],
         "name": ["exact"],
         "only_tasks": ["exact"],
+        "series": ["exact"],
         "site": ["exact"],
         "queued_at": ["isnull"],
         "created_at": ["gte", "lte"],
@@ -309,7 +310,11 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
         """Return the deployments that the caller may see; lists leave out the long columns."""
         rows = visible_to(identity_of(self.request)).select_related("owner", "orchestrator")
         left_out = (*UNLISTED, *under("orchestrator", NODE_DOCUMENTS))
-        return with_version(rows).defer(*left_out) if self.action == "list" else rows
+        if self.action != "list":
+            return rows
+        if not self.request.query_params.get("series"):
+            rows = rows.filter(series="")
+        return with_version(rows).defer(*left_out)
 
     def get_serializer_class(self) -> type[serializers.BaseSerializer[Any]]:
         """Return the serializer of a list or of one deployment."""

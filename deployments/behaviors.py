@@ -33,9 +33,10 @@ from deployments.selectors import (
     allocation_of,
     allocation_view,
     deployment_get,
-    visible_to,
+    listed_for,
     with_version,
 )
+from deployments.services.series import refuse_array_task
 from deployments.services.stop import stop_ask
 from deployments.services.succession import successors_of
 from deployments.services.timeline import notices_of
@@ -125,7 +126,7 @@ def deployment_list(call: Call, request: messages.DeploymentListRequest) -> mess
             f"Status: there is no status {unknown[0]!r}",
             hint=f"one of {', '.join(states.ARROWS)}",
         )
-    rows = visible_to(call.invoker).order_by(request.sort_by, "pk")
+    rows = listed_for(call.invoker, request.series).order_by(request.sort_by, "pk")
     if request.status:
         rows = rows.filter(status__in=request.status)
     for key, value in request.metadata.items():
@@ -344,6 +345,7 @@ def deployment_started(
 ) -> messages.DeploymentStartResponse:
     """Start an ended deployment again, or ended allocations of a running one, with their volumes, names and ports."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    refuse_array_task(deployment, "run the failed tasks of the array again")
     rows = [allocation_of(deployment, name) for name in request.allocation_names]
     actor, name = call.invoker.did, call.invoker.name
     if deployment.status in states.TERMINAL:

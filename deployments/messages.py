@@ -120,6 +120,9 @@ class DeploymentListRequest(Message):
     created_before: str | None = Field(None, alias="CreatedBefore", description="RFC 3339.")
     updated_after: str | None = Field(None, alias="UpdatedAfter", description="RFC 3339.")
     updated_before: str | None = Field(None, alias="UpdatedBefore", description="RFC 3339.")
+    series: str = Field(
+        "", alias="Series", max_length=64, description="List the runs of this one, such as `array:ID`."
+    )
     sort_by: str = Field(
         "-created_at", alias="SortBy", description="A field; with `-` before it, descending."
     )

@@ -29,6 +29,7 @@ from deployments.models import (
 from deployments.open.publishing import publications_end
 from deployments.remote.services.parts import SETTLED, parts_retire
 from deployments.rules import states
+from deployments.services.series import kept_by_arrays
 from deployments.services.timeline import announce
 from deployments.usage.services import usage_keep
 from deployments.volume.unnamed import unnamed_drop
@@ -57,7 +58,7 @@ def deployments_forget(now: datetime) -> int:
         status__in=states.TERMINAL,
         delete_wanted=False,
         completed_at__lt=now - timedelta(seconds=NUMBERS.deployment_kept_s),
-    )
+    ).exclude(kept_by_arrays())
     return deployments_delete(list(over.values_list("pk", flat=True)), actor="")
 
 

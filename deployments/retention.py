@@ -8,6 +8,7 @@ from capabilities.retention import Aged, Follows, Newest, Rule, Stays, Swept
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
+from deployments.array.services import arrays_forget
 from deployments.exec.services import execs_forget
 from deployments.models import Allocation
 from deployments.open.token.services import tokens_forget
@@ -20,6 +21,8 @@ from deployments.version.services import versions_forget
 
 _PLACED = Allocation.objects.filter(deployment=OuterRef("deployment"), round=OuterRef("round"), current=True)
 RULES: list[Rule] = [
+    Swept(model="deployments.Array", why="deleted as long after its end as a deployment", by=arrays_forget),
+    Follows(model="deployments.ArrayTask", why="one for each index", parent="deployments.Array"),
     Swept(
         model="deployments.Deployment",
         why="deleted some time after its end, as if by hand",

@@ -57,6 +57,11 @@ def visible_to(identity: Identity) -> QuerySet[Deployment]:
     return rows if sees_all(identity) else rows.filter(_of(identity, "owner"))
 
 
+def listed_for(identity: Identity, series: str = "") -> QuerySet[Deployment]:
+    """Return the deployments that lists show: those that are no runs of a series, or the runs of one."""
+    return visible_to(identity).filter(series=series)
+
+
 def shared_with(identity: Identity) -> Q:
     """Return the filter for the deployments that others share with an identity, or with one of its teams."""
     return _of(identity, "owner") & ~Q(owner=identity)
@@ -125,7 +130,7 @@ def latest_events(identity: Identity, count: int) -> list[DeploymentEvent]:
     """
     rows = events_visible_to(identity)
     if not sees_all(identity) or bound_to(identity):
-        mine = visible_to(identity)
+        mine = listed_for(identity)
         latest = mine.order_by("-updated_at").values_list("pk", flat=True)
         keys = {*latest[:LATEST], *latest.filter(status__in=states.UNFINISHED)[:LATEST]}
         rows = DeploymentEvent.objects.filter(deployment_id__in=keys)

@@ -120,11 +120,12 @@ def deployment_submit(
     replace_same: bool = False,
     pull: bool = False,
     machines: Machines = Machines.ANY,
+    series: str = "",
 ) -> Deployment:
     """Store a deployment and wake its orchestrator; raise Refusal, with every reason, if it can never run.
 
     `replace_same`: the owner's deployments of the same name are its predecessors. The engine stops them once the new
-    one is prepared. `pull`: it runs the images that the tags name in their registries now.
+    one is prepared. `pull`: it runs the images that the tags name in their registries now. `series`: see the field.
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
@@ -164,6 +165,7 @@ def deployment_submit(
             machines=machines,
             orchestrator=node,
             name=called,
+            series=series,
             metadata=dict(config.metadata),
             only_tasks=all(spec.type == AllocationType.TASK for spec in config.allocations.values()),
             demand=demand.document(),

@@ -247,6 +247,14 @@ class Numbers(BidNumbers):
         20  # queued deployments whose start is foreseen, so that later ones cannot delay it
     )
     queue_told_max: int = 50  # queued deployments whose position and reason are kept up to date
+    array_tasks_max: int = 100_000
+    array_tasks_kept_max: int = 1_000_000  # in all arrays of one person
+    arrays_running_max: int = 20  # of one person
+    array_queued_max: int = 8  # tasks of one array that wait in the queue; the others wait as rows
+    array_losses_max: int = 5  # a task runs again so often after its machine was lost
+    array_retry_pause_s: float = 10.0
+    array_retry_pause_max_s: float = 600.0
+    array_unplaced_pause_s: float = 30.0  # after a task has found no machine at all
     commit_lifetime_s: float = 300.0
     step_lease_s: float = 60.0
     allocation_start_timeout_s: float = 300.0

@@ -24,6 +24,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import outcome_of
 from deployments.rules.states import Desired, Status
+from deployments.services.series import series_wake
 from deployments.services.stop import ADVANCE, stop_ask
 from deployments.services.succession import succession_given_up
 from deployments.services.timeline import announce, record
@@ -199,6 +200,8 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
     )
     for node_id in {one.machine.id for one in after.live if not one.site} if started else ():
         settle_soon(deployment.pk, node_id)
+    if after.ended or (after.status is not before.status and after.status is Status.PROVISIONING):
+        series_wake(deployment.series)
     if after.ended:
         _finish(deployment, after)
 

@@ -22,9 +22,10 @@ from deployments.formats.entries import FOLDER, LINK, text_of
 from deployments.formats.ignore import Ignored
 from deployments.formats.repository import Repository
 from deployments.formats.results import Left
-from deployments.models import Allocation, Version, VmImage
+from deployments.models import Allocation, Array, Version, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules.events import EventKind
+from deployments.rules.states import ArrayState
 from deployments.services.timeline import record
 from deployments.version.selectors import earlier_in_use, versions_in_use, versions_kept
 from node.machine.rules.quantities import show_bytes
@@ -127,7 +128,9 @@ def files_in_use() -> set[str]:
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     deployments = startable_deployments()
     earlier = {one for _, spec in earlier_in_use(deployments) for one in _files(spec.execution.params)}
-    return _files_of(versions_in_use(deployments)) | earlier | set(named)
+    # The tasks of an array that are not done may run, also long after its end.
+    arrays = Array.objects.exclude(state=ArrayState.COMPLETED)
+    return _files_of(versions_in_use(deployments)) | _files_of(arrays) | earlier | set(named)
 
 
 def files_kept() -> set[str]:
@@ -135,8 +138,8 @@ def files_kept() -> set[str]:
     return _files_of(versions_kept(startable_deployments()))
 
 
-def _files_of(versions: QuerySet[Version]) -> set[str]:
-    documents = versions.values_list("ensemble", flat=True).iterator()
+def _files_of(rows: QuerySet[Version] | QuerySet[Array]) -> set[str]:
+    documents = rows.values_list("ensemble", flat=True).iterator()
     bodies = (body for document in documents for body in document["V1"]["allocations"].values())
     return {digest for body in bodies for digest in _files(body["execution"].get("params") or {})}
 

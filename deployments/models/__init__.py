@@ -8,10 +8,11 @@ from deployments.models.allocation import (
     AllocationSample,
     AllocationTombstone,
 )
+from deployments.models.array import Array, ArrayTask
 from deployments.models.bids import Bid, BidRequest
 from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
-from deployments.models.deployment import DOCUMENTS, UNLISTED, Deployment, DeploymentEvent
+from deployments.models.deployment import DOCUMENTS, OF_ARRAY, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.price import PriceLimit
@@ -28,6 +29,7 @@ from deployments.models.vm import VmImage
 
 __all__ = [
     "DOCUMENTS",
+    "OF_ARRAY",
     "RESTARTING",
     "STOPPING",
     "UNLISTED",
@@ -38,6 +40,8 @@ __all__ = [
     "AllocationSample",
     "AllocationSecrets",
     "AllocationTombstone",
+    "Array",
+    "ArrayTask",
     "Bid",
     "BidRequest",
     "Deployment",

@@ -27,6 +27,8 @@ from node.volume.people import KEY_LENGTH
 UNLISTED = ("reasons",)
 # The same for lists of what belongs to deployments.
 DOCUMENTS = (*UNLISTED, "demand")
+# The beginning of `Deployment.series` for the tasks of an array.
+OF_ARRAY = "array:"
 
 
 class Deployment(Recorded):
@@ -100,6 +102,14 @@ class Deployment(Recorded):
         help_text="How it has ended; empty while it has not. `unconfirmed`: who runs a part could not be told yet.",
     )
     reason = models.TextField(blank=True, help_text="Why it failed or is where it is.")
+    series = models.CharField(
+        max_length=64,
+        blank=True,
+        default="",
+        db_default="",
+        editable=False,
+        help_text="The array or schedule of which it is one run, such as `array:ID`. Lists leave runs out.",
+    )
     only_tasks = models.BooleanField(default=False)
     version = models.ForeignKey(
         Version,
@@ -173,6 +183,7 @@ class Deployment(Recorded):
             models.Index(
                 fields=[
                     "owner",
+                    "series",
                     "-created_at",
                     "-id",
                     "delete_wanted",
@@ -185,9 +196,10 @@ class Deployment(Recorded):
                 ],
                 name="deployment_listed",
             ),
-            # The same for lists of all owners' deployments.
+            # The same for lists of all owners' deployments, and for the runs of one series.
             models.Index(
                 fields=[
+                    "series",
                     "-created_at",
                     "-id",
                     "delete_wanted",
@@ -199,8 +211,12 @@ class Deployment(Recorded):
                 ],
                 name="deployment_newest",
             ),
+            # For the admin's list, which has the runs of all series, too.
+            models.Index(fields=["-created_at", "-id", "delete_wanted"], name="deployment_created"),
             # For lists in the order of the last change.
-            models.Index(fields=["updated_at", "id", "owner", "delete_wanted"], name="deployment_changed"),
+            models.Index(
+                fields=["series", "updated_at", "id", "owner", "delete_wanted"], name="deployment_changed"
+            ),
             # The few deployments that are being deleted, which every list leaves out.
             models.Index(
                 fields=["id", "delete_wanted"],
@@ -211,6 +227,7 @@ class Deployment(Recorded):
             models.Index(
                 fields=[
                     "status",
+                    "series",
                     "-created_at",
                     "-id",
                     "owner",
@@ -248,6 +265,11 @@ class Deployment(Recorded):
     def allocations(self) -> models.QuerySet[Allocation]:
         """The current instance of each allocation. `instances` has the replaced ones, too."""
         return self.instances.filter(current=True)
+
+    @property
+    def is_array_task(self) -> bool:
+        """Whether it is one try of a task of an array."""
+        return self.series.startswith(OF_ARRAY)
 
     @property
     def stopping(self) -> bool:

@@ -17,7 +17,7 @@ from deployments.models import Allocation, Deployment, Part
 from deployments.open.selectors import Publication, publications
 from deployments.queue.services.queue import places as queue_places
 from deployments.rules.outcomes import Outcome
-from deployments.selectors import needed_by, visible_to
+from deployments.selectors import listed_for, needed_by
 from node.machine.rules.resources import Resources
 from node.pages.stored import PAGE_ROWS, SEARCH_MAX
 from node.peers.selectors.names import SiteNames
@@ -230,7 +230,7 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
     search, status, owner, site = (asked.get(key, "").strip()[:SEARCH_MAX] for key in ASKED)
     sort = asked.get("sort", "") or DEFAULT_SORT
     field = SORTS.get(sort.lstrip("-")) or SORTS[DEFAULT_SORT.lstrip("-")]
-    rows = visible_to(identity)
+    rows = listed_for(identity)
     if search:
         rows = rows.filter(Q(name__icontains=search) | Q(id__startswith=search.lower()))
     if owner:

@@ -64,17 +64,26 @@ def question_of(
     replaces: str = "",
     machines: Machines = Machines.ANY,
     team: Team | None = None,
+    times: int = 1,
 ) -> Question:
     """Return what to ask before an ensemble is deployed. Without a limit nothing is planned, which costs no time.
 
-    `replaces`: the name of the deployments that it would replace.
+    `replaces`: the name of the deployments that it would replace. `times`: so many of it run at once.
     """
     limit = limit_of(owner)
     return (
         Question()
         if limit is None
         else _question(
-            limit, owner, node, ensemble, replaces, replace_same=bool(replaces), machines=machines, team=team
+            limit,
+            owner,
+            node,
+            ensemble,
+            replaces,
+            replace_same=bool(replaces),
+            machines=machines,
+            team=team,
+            times=times,
         )
     )
 
@@ -89,6 +98,7 @@ def _question(
     replace_same: bool = False,
     machines: Machines,
     team: Team | None,
+    times: int = 1,
 ) -> Question:
     made = plan(
         owner=owner,
@@ -100,19 +110,20 @@ def _question(
         machines=machines,
         team=team,
     )
-    return question_about(limit, made)
+    return question_about(limit, made, times)
 
 
-def question_about(limit: Money | None, made: Plan) -> Question:
+def question_about(limit: Money | None, made: Plan, times: int = 1) -> Question:
     """Return what to ask a person with this limit about a plan."""
     if limit is None:
         return Question()
-    why = ""
-    if made.price.above(limit):
-        why = f"it costs {made.price.words}; your limit is {limit.words} an hour"
+    why, price = "", made.price.times(times)
+    if price.above(limit):
+        costs = "it costs" if times == 1 else f"{times:,} tasks at once cost"
+        why = f"{costs} {price.words}; your limit is {limit.words} an hour"
     elif not made.placeable and made.would_queue:
         why = f"{NOT_PLACED}; your limit is {limit.words} an hour"
-    return Question(limit, made.price, why)
+    return Question(limit, price, why)
 
 
 def demand_agreement(
@@ -124,13 +135,16 @@ def demand_agreement(
     replaces: str = "",
     machines: Machines = Machines.ANY,
     team: Team | None = None,
+    times: int = 1,
 ) -> None:
     """Raise Refusal if an ensemble costs more than its owner's limit and they have not agreed to that.
 
     People without a limit are never refused, so their programs need not know the member `Agreed`.
     """
     if not agreed and (
-        why := question_of(owner, node, ensemble, replaces=replaces, machines=machines, team=team).why
+        why := question_of(
+            owner, node, ensemble, replaces=replaces, machines=machines, team=team, times=times
+        ).why
     ):
         raise Refusal(ABOVE_LIMIT, why, status=409, hint=AGREE)
 

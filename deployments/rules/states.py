@@ -145,3 +145,26 @@ def written_off(desired: str) -> AllocationStatus:
 def choices_of(kind: type[StrEnum]) -> list[tuple[str, str]]:
     """Return the values of an enum with their labels, for the column that stores it."""
     return [(one.value, one.name.replace("_", " ").title()) for one in kind]
+
+
+class ArrayState(StrEnum):
+    """The state of an array. It has completed when every task is done."""
+
+    RUNNING = "running"
+    COMPLETED = "completed"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+class TaskState(StrEnum):
+    """The state of one index of an array."""
+
+    WAITING = "waiting"  # for its turn in the array, or for the end of its pause
+    QUEUED = "queued"  # it has a deployment, but no machine yet
+    RUNNING = "running"  # until its log and its results are on this site
+    DONE = "done"
+    FAILED = "failed"
+    CANCELLED = "cancelled"
+
+
+TASK_UNDER_WAY = (TaskState.QUEUED, TaskState.RUNNING)

@@ -17,7 +17,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from deployments.secret.selectors import secrets_visible_to
-from deployments.selectors import visible_to
+from deployments.selectors import listed_for
 from deployments.volume.selectors import volumes_visible_to
 from dmsweb.accounts.models import User
 from dmsweb.pages.navigation import DEPLOYMENTS, navigation
@@ -82,7 +82,7 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
         return "" if owner.pk == identity.pk else str(owner)
 
     if may(identity, DEPLOYMENTS):
-        rows = visible_to(identity).select_related("owner").order_by("-created_at")
+        rows = listed_for(identity).select_related("owner").order_by("-created_at")
         hits = [
             Hit(one.name, reverse("deployment", args=[one.pk]), whose(one.owner), one.shown)
             for one in _best(rows, words)

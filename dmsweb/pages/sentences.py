@@ -97,6 +97,10 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/consent/own": Either(
         "Only", True, "choose own machines only[ for {Team:team}]", "allow other owners' machines[ for {Team:team}]"
     ),
+    "/dms/node/deployment/array/cancel": "cancel the array {ID}",
+    "/dms/node/deployment/array/delete": "delete the array {ID}",
+    "/dms/node/deployment/array/new": "run an array[ called {Name}]",
+    "/dms/node/deployment/array/retry": "run the failed tasks of the array {ID} again",
     "/dms/node/deployment/move": "move {ID:deployment}[ to {To}]",
     "/dms/node/deployment/prune": "delete ended deployments",
     "/dms/node/deployment/publish": "choose who may open [port {Port} of ]{EnsembleID:deployment}",

@@ -14,7 +14,7 @@ from deployments.models import Deployment, LendingPause
 from deployments.pages.listing import deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.rules import states
-from deployments.selectors import latest_events, visible_to
+from deployments.selectors import latest_events, listed_for
 from deployments.views import INFO, LIST, NEW
 from dmsweb.pages.context import bar, host_of
 from node.actors import invocation
@@ -34,7 +34,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: the person's deployments, the site's machine and the latest events."""
     identity = identity_of(request)
     node = host_of(request)
-    mine = visible_to(identity) if invocation.may(identity, LIST) else Deployment.objects.none()
+    mine = listed_for(identity) if invocation.may(identity, LIST) else Deployment.objects.none()
     unfinished = list(light(mine.filter(status__in=states.UNFINISHED)).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
         ended = light(mine.filter(status__in=states.TERMINAL)).order_by("-created_at")

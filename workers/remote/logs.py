@@ -124,6 +124,12 @@ def whole(allocation: Allocation) -> bool:
     return (attempt_folder(allocation, allocation.attempt) / WHOLE).exists()
 
 
+def comes(allocation: Allocation, now: datetime) -> bool:
+    """Say whether the log of an allocation that has ended on another site is still on its way."""
+    recent = (allocation.ended_at or now) > now - timedelta(seconds=NUMBERS.remote_logs_late_s)
+    return bool(allocation.node.site and allocation.attempt) and recent and not whole(allocation)
+
+
 def keep(allocation: Allocation) -> None:
     """Copy the logs of all attempts from the allocation's site, ended ones only once; Refusal when it has none."""
     over = allocation.status in states.ALLOCATION_TERMINAL

@@ -38,6 +38,7 @@ from node.selectors import host_node
 from node.workers.stopping import leave_if_stopping
 from workers.files.results import part_of, results_of
 from workers.log.storage import OVER, RESULTS, attempt_folder
+from workers.remote.logs import comes as log_comes
 from workers.remote.nodes.client import log_of, on_other_node
 from workers.runtime.alone import alone
 
@@ -192,6 +193,12 @@ def comes(allocation: Allocation, now: datetime) -> bool:
         return False
     folder = attempt_folder(allocation, allocation.attempt)
     return not ((folder / RESULTS).exists() or (folder / OVER).exists())
+
+
+def awaited(allocation: Allocation) -> bool:
+    """Say whether the log or the results of an ended allocation are still on their way."""
+    now = timezone.now()
+    return log_comes(allocation, now) or comes(allocation, now)
 
 
 @alone

@@ -35,6 +35,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "clients": every("workers.tasks.monitor.clients", NUMBERS.clients_look_s, "monitor"),
     "retention": every("workers.tasks.monitor.retention", NUMBERS.retention_sweep_s, "monitor"),
     "purge-nonces": every("workers.tasks.monitor.purge_nonces", NUMBERS.nonce_purge_s, "monitor"),
+    "arrays": every("workers.tasks.orchestrate.arrays", NUMBERS.sweep_pending_s, "orchestrator"),
     "hello": every("workers.tasks.peers.greet", NUMBERS.peer_hello_s, "network"),
     "announce": every("workers.tasks.peers.announce", NUMBERS.p2p_gossip_hello_s, "network"),
     "locate": every("workers.tasks.locating.locate", NUMBERS.location_look_s, "network"),

@@ -1,14 +1,21 @@
-"""Tasks of the orchestrator: advance a deployment, and use resources that have become free."""
+"""Tasks of the orchestrator: advance a deployment, use resources that have become free, and feed arrays."""
 
 from __future__ import annotations
 
 from celery import shared_task
+from django.utils import timezone
 
+from deployments.array.feeding import array_feed
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import resources_freed
+from deployments.models import Array
+from deployments.rules.states import ArrayState
+from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node
-from workers.runtime.pool import STEPS
+from workers.remote.results import awaited
+from workers.runtime.alone import alone
+from workers.runtime.pool import STEPS, send_once
 
 
 @shared_task
@@ -26,3 +33,19 @@ def room(node_id: str) -> None:
         resources_freed(node)
         if (host := host_node()) != node:
             resources_freed(host)
+
+
+@shared_task(name=FEED)
+@STEPS()
+@alone
+def feed(array_id: str) -> None:
+    """Settle the tries of an array, and submit its next tasks."""
+    array_feed(array_id, awaited, timezone.now())
+
+
+@shared_task
+@alone
+def arrays() -> None:
+    """Feed every running array: a pause may be over, a machine lost, or a wake-up missing."""
+    for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
+        send_once(FEED, key, queue="orchestrator")

@@ -7,7 +7,9 @@ from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.selectors import holder_of
+from deployments.models import Allocation
 from deployments.remote.services.received_reports import KEEP_LOG
+from deployments.services.series import series_wake
 from node.wake import NETWORK
 from workers.files.results import KEEP_RESULTS
 from workers.remote import logs as remote_logs
@@ -26,6 +28,7 @@ def keep_log(allocation_id: str) -> None:
     """Store the log of an allocation that has ended on another site."""
     send_once(KEEP_RESULTS, allocation_id, queue=NETWORK)
     remote_logs.keep_if_due(allocation_id)
+    _tell_array(allocation_id)
 
 
 @shared_task(name=KEEP_RESULTS)
@@ -33,6 +36,13 @@ def keep_log(allocation_id: str) -> None:
 def keep_results(allocation_id: str) -> None:
     """Store the results of an allocation that has ended on another node or site."""
     remote_results.fetch_if_due(allocation_id)
+    _tell_array(allocation_id)
+
+
+def _tell_array(allocation_id: str) -> None:
+    """Wake the array that waits for the log and the results of this allocation, if any does."""
+    for series in Allocation.objects.filter(pk=allocation_id).values_list("deployment__series", flat=True):
+        series_wake(series)
 
 
 @shared_task

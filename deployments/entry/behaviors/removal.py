@@ -17,6 +17,7 @@ from deployments.selectors import (
     deployment_get,
     visible_to,
 )
+from deployments.services.series import kept_by_arrays, refuse_array_task
 from deployments.volume.leftovers import DELETE, leftover_delete, leftovers_of
 from deployments.volume.unnamed import going_with
 from node.actors.registry import Call, behavior
@@ -97,6 +98,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    refuse_array_task(deployment, "it is deleted with its array")
     one_offs, left = [], []
     if request.with_volumes:
         _demand_volumes(call)
@@ -162,7 +164,7 @@ def deployment_prune(call: Call, request: PruneRequest) -> PruneResponse:
             status=403,
             hint="leave AllOwners out to delete your own",
         )
-    rows = visible_to(call.invoker).filter(status__in=states.TERMINAL)
+    rows = visible_to(call.invoker).filter(status__in=states.TERMINAL).exclude(kept_by_arrays())
     if not request.all_owners:
         rows = rows.filter(owner=call.invoker)
     if request.before:

@@ -175,6 +175,11 @@ class Total:
             said += f", and {self.unpriced} part{'s' if self.unpriced > 1 else ''} without a price"
         return said
 
+    def times(self, count: int) -> Total:
+        """Return the sum for so many deployments."""
+        amounts = (Money(_EXACT.multiply(one.amount, count), one.currency) for one in self.amounts)
+        return Total(tuple(amounts), self.unpriced * count)
+
     def exceeds(self, other: Total) -> bool:
         """Return whether the sum is higher than another in any currency."""
         before = {money.currency: money.amount for money in other.amounts}

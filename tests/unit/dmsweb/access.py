@@ -58,6 +58,9 @@ D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 D: /dms/node/deployment/update/scale
 D: /dms/node/deployment/move
+D: /dms/node/deployment/array/new /dms/node/deployment/array/cancel /dms/node/deployment/array/retry
+D: /dms/node/deployment/array/delete
+V: /dms/node/deployment/info/array /dms/node/deployment/list/arrays
 V: /dms/node/deployment/info/move /dms/node/deployment/info/network
 V: /dms/node/deployment/open/client/new /dms/node/deployment/open/client/list /dms/node/deployment/open/client/end
 V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
@@ -328,6 +331,7 @@ OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reserva
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/ deployments/new/
 ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
+UNRELATED: /dms/node/deployment/array/new
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
 """)

@@ -171,6 +171,8 @@ class Rows:
 
 # Members that mean something else in the operations with this word in their path.
 NAMED: dict[str, dict[str, Any]] = {
+    "/array": {"id": "going", "indices": "0-2"},
+    "/array/delete": {"id": "over"},
     "/user/": {"name": "bob"},
     "/user/add": {"name": "dora"},
     "/people": {"name": "dora"},
@@ -232,6 +234,10 @@ def rows_of_every_kind(people: People) -> Rows:
     received = work.BidRequest.objects.create(site=other, request={})
     work.Bid.objects.create(request=received, node=node, ensemble_node="n", verdict="won")
     work.Transfer.objects.create(owner=alice, source=machine.Volume.objects.get(), target=node, name="copy")
+    for name, state in (("going", "running"), ("over", "failed")):
+        array = {"Ensemble": TASK, "Indices": "0-2", "Name": name}
+        invoke(identity=alice, path="/dms/node/deployment/array/new", payload=array, source="rest")
+        work.Array.objects.filter(name=name).update(state=state)
     kinds = {
         "transfers": work.Transfer,
         "versions": work.Version,

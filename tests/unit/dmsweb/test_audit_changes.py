@@ -50,6 +50,7 @@ NOT_RECORDED = {
         "allocationsample",
         "allocationsecrets",
         "allocationtombstone",
+        "arraytask",
         "bid",
         "bidrequest",
         "deploymentevent",

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
@@ -11,7 +13,13 @@ from bench.crowd import add
 from bench.list import ASKED, places_of
 from capabilities.paging import KeyPaginator, rows_of
 from deployments.models import Deployment, DeploymentEvent
-from deployments.selectors import allocations_visible_to, events_visible_to, latest_events, visible_to
+from deployments.selectors import (
+    allocations_visible_to,
+    events_visible_to,
+    latest_events,
+    listed_for,
+    visible_to,
+)
 
 FEW, MANY = 10, 200
 
@@ -76,7 +84,7 @@ def test_counting_filtering_and_sorting_read_an_index_alone(people):
 @pytest.mark.parametrize("person", ["alice", "bob"])
 @pytest.mark.parametrize("status", [{}, {"status": "Failed"}])
 def test_a_page_far_back_needs_no_sorting(people, person, status):
-    rows = visible_to(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
+    rows = listed_for(people.identity(person)).filter(**status).order_by("-created_at", "-pk").values("pk")
     assert "TEMP B-TREE" not in rows[5_000:5_050].explain()
 
 
@@ -93,8 +101,12 @@ def test_no_list_reads_the_rows_of_all_deployments(crowd, people):
         steps = {
             (row[3], sql) for sql in asked for row in cursor.execute(f"EXPLAIN QUERY PLAN {sql}").fetchall()
         }
-    scans = [(step, sql) for step, sql in steps if step.split()[:2] == ["SCAN", "deployments_deployment"]]
+    # An index that begins with the series finds all listed rows, so such a search is a scan, too.
+    whole = re.compile(r"SCAN deployments_deployment\b|SEARCH deployments_deployment .*\(series=\?\)$")
+    scans = [(step, sql) for step, sql in steps if whole.match(step)]
     assert scans
+    # Home walks along the index, which has the status, and reads only the few rows that it shows.
+    scans = [(step, sql) for step, sql in scans if not re.search(r'"created_at" DESC LIMIT \d$', sql)]
     assert [(step, sql) for step, sql in scans if "COVERING INDEX" not in step] == []
 
 

@@ -1,0 +1,1 @@
+"""Arrays: one ensemble that runs once for each index, or for each line of a file."""

@@ -1,0 +1,1 @@
+"""The rules of arrays: their indices, and what follows the end of a try."""

@@ -1,0 +1,93 @@
+"""The verdict about the try of a task, and what follows for the task."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Final
+
+from capabilities.rules.numbers import NUMBERS
+from deployments.rules import states
+from deployments.rules.failures import ENDED_THERE, OF_THE_MACHINE, Cause
+from deployments.rules.outcomes import Outcome
+from deployments.rules.states import TaskState
+
+UNPLACED: Final = (states.PREPARING, states.COMMITTING)
+# These ends say nothing about the task, so they use up none of its retries.
+OF_THE_PLACE: Final = OF_THE_MACHINE | {
+    *ENDED_THERE,
+    Cause.NODE_LOST,
+    Cause.REFUSED,
+    Cause.ENGINE_UNREACHABLE,
+}
+
+
+class Verdict(Enum):
+    """The state or the end of a try."""
+
+    QUEUED = auto()
+    RUNNING = auto()
+    DONE = auto()
+    FAILED = auto()
+    CANCELLED = auto()
+    LOST = auto()
+    UNPLACED = auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Try:
+    """The deployment of a try.
+
+    `causes`: why its allocations have failed. `awaited`: a log or results are still on another machine. `lost`: the
+    name of a silent machine that runs a part of it, or that has what is awaited.
+    """
+
+    status: str
+    outcome: str = ""
+    placed: bool = False
+    causes: frozenset[str] = frozenset()
+    awaited: bool = False
+    lost: str = ""
+
+    @property
+    def verdict(self) -> Verdict:
+        """Its state or end. A try that has ended still runs until its log and results are here."""
+        if self.status not in states.TERMINAL:
+            if self.lost:
+                return Verdict.LOST
+            return Verdict.QUEUED if self.status in UNPLACED else Verdict.RUNNING
+        if self.outcome not in (Outcome.COMPLETED, Outcome.FAILED):
+            return Verdict.CANCELLED
+        if self.outcome == Outcome.FAILED and not self.placed:
+            return Verdict.UNPLACED
+        if self.outcome == Outcome.FAILED and self.causes & OF_THE_PLACE:
+            return Verdict.LOST
+        if self.awaited and not self.lost:
+            return Verdict.RUNNING
+        if self.outcome == Outcome.FAILED:
+            return Verdict.FAILED
+        return Verdict.LOST if self.awaited else Verdict.DONE
+
+
+def state_after(verdict: Verdict, *, failures: int, losses: int, retries: int, stopping: bool) -> TaskState:
+    """Return the state of a task. `failures` and `losses` count the try of this verdict, too."""
+    match verdict:
+        case Verdict.QUEUED | Verdict.RUNNING | Verdict.DONE | Verdict.CANCELLED:
+            return TaskState[verdict.name]
+        case Verdict.FAILED if failures > retries or stopping:
+            return TaskState.FAILED
+        case Verdict.LOST if losses > NUMBERS.array_losses_max:
+            return TaskState.FAILED  # the task itself may be what brings machines down
+        case _:
+            return TaskState.CANCELLED if stopping else TaskState.WAITING
+
+
+def pause_s(first_s: float, failures: int) -> float:
+    """Return the pause after so many failures. It doubles up to a limit, unless the first one is longer."""
+    return float(min(first_s * 2 ** min(failures - 1, 30), max(first_s, NUMBERS.array_retry_pause_max_s)))
+
+
+def room(*, at_once: int, unfinished: int, queued: int) -> int:
+    """Return how many further tasks may be submitted. Few wait in the queue, so that it stays short for everybody."""
+    ahead = NUMBERS.array_queued_max - queued
+    return max(0, min(ahead, at_once - unfinished) if at_once else ahead)

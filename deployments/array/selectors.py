@@ -1,0 +1,64 @@
+"""Queries for arrays and their tasks."""
+
+from __future__ import annotations
+
+from django.db.models import Q, QuerySet
+
+from capabilities.models import Identity
+from capabilities.people.naming import called
+from capabilities.people.services import team_ids, team_lacks
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import bound_to, sees_all
+from deployments.models import Array, ArrayTask
+from deployments.selectors import ID_LENGTH, ID_SHORT
+
+
+def arrays_visible_to(identity: Identity) -> QuerySet[Array]:
+    """Return the arrays that an identity may see: its own and its teams', or all."""
+    rows = Array.objects.defer("ensemble")
+    if bound_to(identity):
+        return rows.none()
+    return rows if sees_all(identity) else rows.filter(Q(owner=identity) | Q(team__in=team_ids(identity)))
+
+
+def tasks_visible_to(identity: Identity) -> QuerySet[ArrayTask]:
+    """Return the tasks of the arrays that an identity may see."""
+    return ArrayTask.objects.filter(array__in=arrays_visible_to(identity).values("pk"))
+
+
+def array_get(identity: Identity, key: str, to: str = "") -> Array:
+    """Return an array by its id, the first 8 characters of that, its name or `owner/name`; of a name, the newest.
+
+    Raise Refusal if the identity sees none, or if its role in the array's team does not include the behavior `to`.
+    """
+    rows = arrays_visible_to(identity).select_related("owner")
+    found = None
+    # Only the caller's own name comes before an id: anybody could call theirs like the beginning of one.
+    if (
+        ID_SHORT <= len(key) <= ID_LENGTH
+        and not rows.filter(owner=identity, name=key).exclude(pk=key).exists()
+    ):
+        found = rows.filter(pk__startswith=key).first()
+    found = found or called(rows, identity, key, what="arrays").first()
+    if found is None:
+        refusal = not_found("array", key)
+        refusal.hint = "give its name, OWNER/NAME, its id, or the id's first 8 characters"
+        raise refusal
+    if to and (why := lacks_on(identity, found, to)):
+        raise Refusal(
+            "not_authorized",
+            f"{identity} may not invoke {to} on {found.name}: {why}",
+            status=403,
+            hint=f"ask {found.owner}, or an admin of the organisation for another role in the team",
+            capability=to,
+        )
+    return found
+
+
+def lacks_on(identity: Identity, array: Array, path: str) -> str:
+    """Return why an identity may not invoke `path` on an array that it sees; empty if it may."""
+    if array.owner_id == identity.pk or sees_all(identity):
+        return ""
+    if array.team_id is None:
+        return f"{array.owner} shares it with no team"
+    return team_lacks(identity, array.team_id, path)
