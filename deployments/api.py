@@ -14,7 +14,7 @@ from rest_framework.exceptions import MethodNotAllowed
 from rest_framework.request import Request
 from rest_framework.response import Response
 
-from capabilities.caller import identity_of
+from capabilities.caller import identity_of, source_of
 from capabilities.paging import under
 from capabilities.rules.refusal import Refusal
 from deployments.change.api import UpdateSerializer
@@ -27,6 +27,7 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
 )
+from deployments.notice.watching import look_note
 from deployments.open.selectors import Publication, publications
 from deployments.price.services import total_of
 from deployments.queue.services.queue import Place, standing
@@ -328,7 +329,11 @@ class DeploymentViewSet(Verbs, viewsets.ReadOnlyModelViewSet[Deployment]):
 
     def get_object(self) -> Deployment:
         """Return the deployment of the address."""
-        return deployment_get(identity_of(self.request), self.key)
+        deployment = deployment_get(identity_of(self.request), self.key)
+        # A program that polls is no person who looks.
+        if self.action == "retrieve" and source_of(self.request) == "cli":
+            look_note(identity_of(self.request), deployment)
+        return deployment
 
     def made(self, members: Members, result: Members) -> tuple[str, bool]:
         """Return the id of the new deployment."""

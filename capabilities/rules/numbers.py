@@ -415,6 +415,10 @@ class Numbers(BidNumbers):
     exec_sessions_kept: int = 5_000
     clients_look_s: float = 5.0  # a computer stays in a private network this long after its right
     grants_look_s: float = 3600.0
+    certificate_answer_s: float = 5.0  # for the certificate at the site's own address; 0: do not ask
+    notice_unseen_s: float = 5.0  # news becomes a notice if its owner has not looked at it within this time
+    notice_news_s: float = 5.0  # between two looks for news on timelines
+    notice_troubles_s: float = 20.0  # between two looks at nodes, sites, time limits and quotas
     audit_seal_s: float = 5.0
     audit_seal_entries: int = 500
     audit_seals_longer_s: float = 30 * 86_400.0

@@ -14,13 +14,14 @@ from deployments.engine.bidding import Bidder
 from deployments.engine.effects import wish_of
 from deployments.engine.facts import Bidding, Facts, Waiting
 from deployments.engine.plan import Action, Plan
+from deployments.engine.rules.retiring import displacement
 from deployments.engine.update import course
 from deployments.models import Allocation, Deployment, Job, Part
 from deployments.open.publishing import publications_pass_on
 from deployments.queue.services import queue
 from deployments.remote.services.parts import part_release, parts_tell
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause
 from deployments.rules.outcomes import outcome_of
 from deployments.rules.states import Desired, Status
@@ -131,7 +132,8 @@ def _on_instances(deployment: Deployment, action: actions.OnInstances, now: date
         case actions.Retire():
             kind = EventKind.UPDATE if deployment.update_id else EventKind.RECOVERY
             what = "the standby of " * action.instances[0].spare + action.subject
-            record(deployment, kind, f"{action.reason}: retiring {what}"[:1000])
+            text = f"{action.reason}: retiring {what}"[:1000]
+            record(deployment, kind, text, news=displacement(action.instances))
             if isinstance(action, actions.Drop):
                 rows.update(current=False)
             allocations_stop(rows, Desired.RETIRE, action.reason)
@@ -185,7 +187,8 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
         data = {"from": before.status.value, "to": after.status.value} | (
             {"reason": after.reason} if after.reason else {}
         )
-        record(deployment, EventKind.STATUS, plan.news, **data)  # type: ignore[arg-type]
+        news = News.END if after.ended else None
+        record(deployment, EventKind.STATUS, plan.news, news=news, **data)  # type: ignore[arg-type]
         logger.info("%s: %s -> %s: %s", deployment, before.status, after.status, after.reason or plan.news)
         happened("status", status=after.status.value)
     if after.ended:

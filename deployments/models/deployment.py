@@ -294,6 +294,13 @@ class DeploymentEvent(models.Model):
     kind = models.CharField(max_length=40, help_text="status, bid, commit, allocation, progress, shutdown")
     text = models.TextField()
     data = models.JSONField(default=dict, blank=True)
+    # These may be null, so that SQLite adds them without copying the table.
+    news = models.CharField(  # noqa: DJ001
+        max_length=12, null=True, blank=True, editable=False, help_text="Why it may be worth a notice."
+    )
+    untold = models.BooleanField(
+        null=True, blank=True, editable=False, help_text="The decision about its notice is still open."
+    )
 
     class Meta:
         ordering = ["at", "id"]
@@ -301,6 +308,7 @@ class DeploymentEvent(models.Model):
             models.Index(fields=["deployment", "at"], name="deployment_timeline"),
             # For the newest lines of all deployments.
             models.Index(fields=["at", "id"], name="deployment_events_newest"),
+            models.Index(fields=["id"], condition=models.Q(untold=True), name="deployment_events_untold"),
         ]
 
     def __str__(self) -> str:

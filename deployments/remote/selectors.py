@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from django.db.models import Q
+from django.db.models import Q, QuerySet
 
 from capabilities.audit.selectors import names_of
 from capabilities.models import Identity
@@ -95,6 +95,12 @@ def _right(owner: Identity, *, foreign: bool) -> tuple[bool, str, datetime | Non
     root = answer.chain[-1].issuer
     name = names_of([root]).get(root, end_of(root))
     return True, f"a token from {name}, which came with the request", moment_of(answer.chain[0].expires_ns)
+
+
+def sites_with_lost_parts() -> QuerySet[Part, str]:
+    """Return the DIDs of the sites that have gone silent with work of this one."""
+    lost = Part.objects.exclude(lost_at=None).exclude(state=states.PartState.ENDED)
+    return lost.order_by().values_list("site", flat=True).distinct()
 
 
 def nodes_of(parts: Sequence[Part]) -> dict[int, dict[str, list[Allocation]]]:

@@ -26,3 +26,15 @@ class EventKind(StrEnum):
     UPDATE = "update"
     SHUTDOWN = "shutdown"
     START = "start"  # somebody started an ended deployment again
+
+
+class News(StrEnum):
+    """Marks a line that may be worth a notice to the deployment's owner. `deployments.notice.lines` decides."""
+
+    END = "end"
+    CRASH = "crash"  # an attempt has failed
+    UPDATE = "update"  # an update has failed
+    TURN = "turn"  # the deployment has left the queue
+    EVICTED = "evicted"  # the owners of its machine take that back
+    DISPLACED = "displaced"  # its machine is lost, or has ended it
+    LIMIT = "limit"  # an allocation is near a limit at which it ends

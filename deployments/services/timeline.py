@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 
 from deployments.models import Allocation, Deployment, DeploymentEvent
 from deployments.rules import states
-from deployments.rules.events import TEXT_MAX, EventKind
+from deployments.rules.events import TEXT_MAX, EventKind, News
 from node.pages.live import changed
 from node.wake import NETWORK, wake
 
@@ -25,12 +25,27 @@ def record(
     *,
     allocation: Allocation | None = None,
     actor: str = "",
+    news: News | None = None,
     **data: Any,
 ) -> None:
-    """Add a line to the deployment's timeline."""
+    """Add a line to the deployment's timeline. With `news`, its owner may get a notice."""
+    # The orchestrator tells of a job, and an array of its tasks.
+    untold = news is not None and not deployment.site and not deployment.is_array_task
     DeploymentEvent.objects.create(
-        deployment=deployment, allocation=allocation, kind=kind, text=text, actor=actor, data=data
+        deployment=deployment,
+        allocation=allocation,
+        kind=kind,
+        text=text,
+        actor=actor,
+        data=data,
+        news=news,
+        untold=untold or None,
     )
+
+
+def page_of(deployment_id: str) -> str:
+    """Return the path of a deployment's page, for a notice. Workers do not load the routes."""
+    return f"/deployments/{deployment_id}/"
 
 
 def node_notice(instance: Allocation, text: str) -> None:

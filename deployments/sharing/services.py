@@ -11,7 +11,7 @@ from deployments.models import Deployment, Sharing
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
-from deployments.sharing.teams import demand_owner, own_team, rights_changed, team_set
+from deployments.sharing.teams import demand_owner, own_team, rights_changed, shared_tell, team_set
 
 
 def share(deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str) -> None:
@@ -57,6 +57,7 @@ def _person_set(deployment: Deployment, person: Identity, level: Level | None, *
                 deployment=deployment, identity=person, defaults={"level": level}
             )
             text = f"shared with {person}, who may {level} it"
+            shared_tell(deployment, person, level, actor=actor)
         rights_changed(Identity.objects.filter(pk=person.pk))
         deployment.with_people = deployment.sharings.exists()
         Deployment.objects.filter(pk=deployment.pk).update(with_people=deployment.with_people)

@@ -13,7 +13,9 @@ from capabilities.token.rules.chains import covered
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
-from deployments.services.timeline import announce, record
+from deployments.services.timeline import announce, page_of, record
+from node.notice.rules.kinds import Kind
+from node.notice.services import notify
 from node.pages.live import account_group, changed
 
 
@@ -54,6 +56,22 @@ def rights_changed(people: QuerySet[Identity]) -> None:
     changed(*(account_group(user) for user in people.values_list("user", flat=True) if user))
 
 
+def shared_tell(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:
+    """Tell a person that a deployment is shared with them at `level`, or with their team.
+
+    They are told once, so that nobody can fill their mail by sharing again and again.
+    """
+    if person.pk not in (actor.pk, deployment.owner_id):
+        notify(
+            person,
+            Kind.SHARED,
+            key=deployment.pk,
+            title=f"{actor} has shared {deployment.name} with you",
+            text=f"You may {level.words}." if level else f"It is shared with the team {deployment.team}.",
+            path=page_of(deployment.pk),
+        )
+
+
 def team_set(
     deployment: Deployment, team: Team | None, *, actor: Identity, level: Level = Level.MANAGE
 ) -> None:
@@ -68,3 +86,5 @@ def team_set(
         text = f"shared with the team {team}" if team else "no longer shared with a team"
         record(deployment, EventKind.NOTICE, f"{text}, by {actor}", actor=actor.did)
         announce(deployment)
+        for member in Identity.objects.filter(team_memberships__team=team) if team else ():
+            shared_tell(deployment, member, None, actor=actor)

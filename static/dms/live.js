@@ -58,7 +58,9 @@ async function refresh(url) {
   }
   running.set(url, false);
   try {
-    const answer = await fetch(url, { headers: { "X-Live": "1" }, credentials: "same-origin" }).catch((fault) => {
+    // The site sends no notice about what a person has seen.
+    const headers = { "X-Live": document.hidden ? "hidden" : "1" };
+    const answer = await fetch(url, { headers, credentials: "same-origin" }).catch((fault) => {
       // A new network interface, such as a container's, makes browsers abort fetches while the socket stays open.
       if (socket?.readyState === WebSocket.OPEN) setTimeout(refresh, AGAIN_MS, url);
       throw fault;

@@ -61,6 +61,8 @@ def _own_home() -> Path:
     os.environ["DMS_P2P"] = "off"
     # Tests load no rules into the machine's own namespace. The sites of a test-bed do not inherit this.
     os.environ["DMS_FIREWALL"] = "off"
+    # The addresses that tests give to sites are not theirs to call.
+    os.environ["DMS_CERTIFICATE_ANSWER_S"] = "0"
     # The keys are worth nothing, and to stretch a passphrase takes as long as loading half the site.
     os.environ.setdefault("DMS_KEYSTORE_N", "1024")
     # Several sites may start at once on two processors.

@@ -17,15 +17,19 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 HOP = (b"connection:", b"x-forwarded-")
+NEW = timedelta(hours=1)
 
 
 class TlsProxy:
-    """`port` is known at once; `upstream` is set when the site has started."""
+    """`port` is known at once; `upstream` is set when the site has started.
 
-    def __init__(self, folder: Path) -> None:
+    The certificate is as old as `age`, and valid for one more day.
+    """
+
+    def __init__(self, folder: Path, age: timedelta = NEW) -> None:
         self.certificate = folder / "certificate.pem"
         self._key = folder / "key.pem"
-        self._make_certificate()
+        self._make_certificate(age)
         self.upstream: tuple[str, int] = ("127.0.0.1", 0)
         self.port = 0
 
@@ -55,7 +59,7 @@ class TlsProxy:
             forth.write(b"\r\n".join([first, *kept]) + b"\r\n\r\n")
             await asyncio.gather(_pump(reader, forth), _pump(back, writer))
 
-    def _make_certificate(self) -> None:
+    def _make_certificate(self, age: timedelta) -> None:
         key = ec.generate_private_key(ec.SECP256R1())
         name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
         now = datetime.now(UTC)
@@ -65,7 +69,7 @@ class TlsProxy:
             .issuer_name(name)
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
-            .not_valid_before(now - timedelta(hours=1))
+            .not_valid_before(now - age)
             .not_valid_after(now + timedelta(days=1))
             .add_extension(x509.SubjectAlternativeName([x509.DNSName("localhost")]), critical=False)
             .sign(key, hashes.SHA256())
@@ -85,9 +89,9 @@ async def _pump(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> N
 
 
 @contextlib.contextmanager
-def tls_proxy(folder: Path) -> Iterator[TlsProxy]:
+def tls_proxy(folder: Path, age: timedelta = NEW) -> Iterator[TlsProxy]:
     """Run a proxy in a thread."""
-    proxy = TlsProxy(folder)
+    proxy = TlsProxy(folder, age)
     started, loop, stop = threading.Event(), asyncio.new_event_loop(), asyncio.Event()
     thread = threading.Thread(target=lambda: loop.run_until_complete(proxy.serve(stop, started)), daemon=True)
     thread.start()

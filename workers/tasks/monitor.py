@@ -6,6 +6,7 @@ import logging
 import time
 
 from celery import shared_task
+from django.conf import settings
 from django.utils import timezone
 
 from capabilities.audit.services import seal_next
@@ -16,11 +17,17 @@ from capabilities.token.services import warn
 from deployments.engine.advance import deployment_advance
 from deployments.engine.due import on_lost_nodes
 from deployments.nodes.services.loss import note_lost_nodes
+from deployments.notice.limits import quotas_tell, times_tell
+from deployments.notice.lines import line_tell, lines_due
+from deployments.remote.selectors import sites_with_lost_parts
 from deployments.subnet.clients.services import clients_review
 from node.actors.nonces import purge
+from node.alarm import services as alarms
 from node.machine.services import hardware, ledger
 from node.selectors import local_node
+from node.site.selectors import site_address
 from workers.allocation.reconciliation import guarded
+from workers.probes.certificates import validity_at, validity_in
 from workers.runtime.alone import alone
 
 logger = logging.getLogger(__name__)
@@ -68,11 +75,49 @@ def seal_audit() -> None:
 @shared_task
 @alone
 def grants() -> None:
-    """Announce on the node's timeline each grant that expires soon, once."""
+    """Announce on the node's timeline each grant that expires soon, once, and tell the operators."""
     node = local_node()
     for row in warn():
         text = f"a grant to {row.owner} expires on {row.expires_at:%Y-%m-%d}; renew it with {DMS} cap renew {row.pk}"
         hardware.node_event(node, "grant", text, token=row.pk)
+    alarms.grants_tell(timezone.now())
+
+
+@shared_task
+@alone
+def certificates() -> None:
+    """Tell the operators of a certificate of this site that ends soon."""
+    now = timezone.now()
+    own = validity_in(settings.DMS_HOME.path("tls", "certificate.pem")) if settings.DMS_TLS_SELF else None
+    if own:
+        remedy = "Delete the folder tls in the site's home and restart the site. It then makes a new one."
+        alarms.certificate_tell("this site", own, remedy, now)
+    address = site_address()
+    if (shown := validity_at(address)) and shown != own:
+        alarms.certificate_tell(
+            address, shown, "Find out why the proxy before the site does not renew it.", now
+        )
+
+
+@shared_task
+@alone
+def news() -> None:
+    """Tell owners what has happened to their deployments while they did not look."""
+    for line in lines_due(timezone.now()):
+        with guarded("telling of the timeline's line", str(line)):
+            line_tell(line)
+
+
+@shared_task
+@alone
+def troubles() -> None:
+    """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
+    now = timezone.now()
+    alarms.nodes_tell()
+    alarms.firewalls_tell()
+    alarms.sites_tell(now, with_lost_work=sites_with_lost_parts())
+    times_tell(now)
+    quotas_tell(now)
 
 
 @shared_task

@@ -10,7 +10,7 @@ from typing import Final
 
 from deployments.ensemble.model import LIMIT
 from deployments.models import Allocation
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.rules.failures import disk_hint
 from deployments.rules.limits import ceiling
 from deployments.services.timeline import announce, record
@@ -47,6 +47,7 @@ def disk_warn(allocation: Allocation, used: int, granted: int, place: Callable[[
         EventKind.NOTICE,
         f"{text}, most of it in {place()}; at the limit it ends. {advice[0].upper()}{advice[1:]}",
         allocation=allocation,
+        news=News.LIMIT,
         disk_percent=reached[-1],
     )
     announce(allocation.deployment, [allocation.node_id])

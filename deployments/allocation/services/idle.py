@@ -10,7 +10,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from deployments.allocation.rules.idle import Step, Told, idle, step
 from deployments.models import STOPPING, Allocation, AllocationSample
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import IDLE_GPUS
 from node.models import Node
@@ -70,5 +70,6 @@ def _told(row: Allocation) -> Told | None:
 
 
 def _notice(row: Allocation, text: str, **said: float) -> None:
-    record(row.deployment, EventKind.NOTICE, text, allocation=row, idle_gpus=said)
+    news = News.LIMIT if said.get("end_after_h") else None
+    record(row.deployment, EventKind.NOTICE, text, allocation=row, news=news, idle_gpus=said)
     announce(row.deployment, [row.node_id])

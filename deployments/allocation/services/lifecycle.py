@@ -46,7 +46,7 @@ from deployments.models import (
     Part,
 )
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.rules.failures import Cause, failed
 from deployments.rules.states import Desired
 from deployments.services.timeline import announce, record
@@ -255,6 +255,7 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
             EventKind.ALLOCATION,
             text,
             allocation=allocation,
+            news=News.CRASH if status == Status.FAILED else None,
             status=status,
             cause=cause,
             exit_code=ending.exit_code,

@@ -10,6 +10,7 @@ from deployments.engine.plan import Action, Discard, Drop, Explain, Retire
 from deployments.engine.rules import turns, wording
 from deployments.engine.rules.groups import grouped
 from deployments.engine.subjects import Instance
+from deployments.rules.events import News
 from deployments.rules.failures import Cause
 from deployments.rules.states import WANTED, AllocationStatus, Desired, PartState
 
@@ -23,6 +24,17 @@ def may_move(one: Instance) -> bool:
     return one.cause == Cause.LEASE_OVER or (
         one.leased and one.cause in (Cause.NODE_LOST, Cause.STOPPED_THERE, Cause.REFUSED)
     )
+
+
+def displacement(retired: Iterable[Instance]) -> News | None:
+    """Return the news for their owner if instances that should run are retired because of their place."""
+    for one in retired:
+        if one.current and one.desired is Desired.RUN:
+            if one.machine.reclaimed or (one.notice and may_move(one)):
+                return News.EVICTED
+            if may_move(one):
+                return News.DISPLACED
+    return None
 
 
 def refused_round(facts: Facts, now: datetime) -> Iterator[Action]:

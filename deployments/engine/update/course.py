@@ -18,7 +18,7 @@ from deployments.engine.subjects import Update
 from deployments.engine.update import moves
 from deployments.models import Deployment, Version
 from deployments.open.publishing import publications_follow
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.rules.states import GOING_BACK, UPDATE_ENDED, UpdateState
 from deployments.services.timeline import record
 from deployments.version.selectors import ensemble_in, wanted_in
@@ -94,7 +94,8 @@ def begin_move(deployment: Deployment, action: plan.BeginMove, now: datetime) ->
     )
     begin(deployment, move, now)
     moves.check(deployment, move)
-    record(deployment, EventKind.UPDATE, f"moving {action.subject}: {action.reason}"[:1000])
+    text = f"moving {action.subject}: {action.reason}"[:1000]
+    record(deployment, EventKind.UPDATE, text, news=News.EVICTED)
 
 
 def copy(deployment: Deployment, action: plan.CopyVolumes | plan.CopyRest) -> None:
@@ -142,7 +143,16 @@ def turn(deployment: Deployment, action: plan.OnUpdate, now: datetime, actor: st
             publications_follow(deployment)
     news = MOVE_NEWS if row.version_id == row.previous_id else NEWS
     text = news[state].format(number=row.version.number, previous=row.previous.number) + told
-    record(deployment, EventKind.UPDATE, text[:1000], actor=actor, state=state, version=row.version.number)
+    failed = news is NEWS and state in (UpdateState.UNDOING, UpdateState.HALTED)
+    record(
+        deployment,
+        EventKind.UPDATE,
+        text[:1000],
+        actor=actor,
+        news=News.UPDATE if failed else None,
+        state=state,
+        version=row.version.number,
+    )
 
 
 def want(deployment: Deployment, version: Version, now: datetime) -> None:

@@ -15,7 +15,7 @@ from django.db.models import Q
 from deployments.ensemble.model import AllocationType
 from deployments.models import Allocation, Deployment
 from deployments.rules import states
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
 from node.capability.rules.preferences import GUEST_HOURS, closes_at
 from node.models import Node
@@ -80,5 +80,5 @@ def _tell(deployment_id: str, key: str, node: Node, notice: Notice | None, now: 
                 kind=EventKind.NOTICE, data__until=until, data__node=node.name
             ).exists():
                 text = f"{notice.text}: save until then; it goes on elsewhere or later"
-                record(deployment, EventKind.NOTICE, text, until=until, node=node.name)
+                record(deployment, EventKind.NOTICE, text, news=News.EVICTED, until=until, node=node.name)
         announce(deployment)

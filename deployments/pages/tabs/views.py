@@ -20,6 +20,7 @@ from deployments.browse.views import files_page
 from deployments.consent.views import banner_of
 from deployments.exec.services import EXEC
 from deployments.models import Deployment
+from deployments.notice.watching import look_note
 from deployments.pages.allowances import lacking_in, names_allowance
 from deployments.pages.tabs.addresses import INFO
 from deployments.pages.tabs.head import PATHS, Head
@@ -46,6 +47,8 @@ def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = 
     for path in paths:
         if why := lacks_on(identity, deployment, path):
             raise PermissionDenied(f"This needs the capability {path} on {deployment.name}: {why}.")
+    if request.headers.get("X-Live") != "hidden":  # a tab in the background fetches its changes, too
+        look_note(identity, deployment)
     return Head(request, deployment, tab, alone=alone)
 
 

@@ -25,7 +25,7 @@ from deployments.queue.services.fairness import key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
 from deployments.rules.demand import Demand
-from deployments.rules.events import EventKind
+from deployments.rules.events import EventKind, News
 from deployments.rules.reasons import Line, line, may_pass, queued_for
 from deployments.selectors import in_queue
 from deployments.services.timeline import announce, record
@@ -228,7 +228,9 @@ def leave(deployment: Deployment) -> None:
         deadline_at=deployment.deadline_at,
         queue_until=deployment.queue_until,
     )
-    record(deployment, EventKind.QUEUE, f"left the queue after {span(waited.total_seconds())}")
+    record(
+        deployment, EventKind.QUEUE, f"left the queue after {span(waited.total_seconds())}", news=News.TURN
+    )
     behind = waiting(deployment.orchestrator).values_list("pk", flat=True)[: NUMBERS.queue_told_max]
     changed(*(f"deployment.{pk}" for pk in behind))  # they have another place now
 

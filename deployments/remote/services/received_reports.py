@@ -26,8 +26,8 @@ from deployments.remote.rules.wishes import wish_sent
 from deployments.remote.services.leases import lease_of
 from deployments.remote.services.parts import instances_of, part_wake
 from deployments.rules import states
-from deployments.rules.events import EventKind
-from deployments.rules.failures import Cause, failed
+from deployments.rules.events import EventKind, News
+from deployments.rules.failures import CRASHES, Cause, failed
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired, PartState
 from deployments.services.timeline import announce, record
 from deployments.subnet.orchestrator import reports_take
@@ -176,6 +176,10 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
     known = row.notices.splitlines()
     for line in (line for line in observed.notices.splitlines()[-NOTICES_MAX:] if line not in known):
         record(deployment, EventKind.NOTICE, f"{row}: {line}", allocation=row)
+    if observed.must_leave and not row.must_leave:
+        record(
+            deployment, EventKind.NOTICE, f"{row}: {observed.must_leave}", allocation=row, news=News.EVICTED
+        )
     Allocation.objects.filter(pk=row.pk).update(
         **values, **({"desired_attempt": 0} if observed.ended else {})
     )
@@ -185,7 +189,10 @@ def _taken(deployment: Deployment, row: Allocation, observed: Observed) -> bool:
         wake(KEEP_LOG, row.pk, queue=NETWORK)
     if (row.status, row.attempt) != before:
         data = {"status": row.status, "cause": row.reason, "exit_code": row.exit_code}
-        record(deployment, EventKind.ALLOCATION, _sentence(row), allocation=row, actor="", **data)
+        # An attempt that is followed by another one is reported as pending, with the cause of its end.
+        again = row.status == Status.PENDING and row.reason in CRASHES
+        news = News.CRASH if again or row.status == Status.FAILED else None
+        record(deployment, EventKind.ALLOCATION, _sentence(row), allocation=row, actor="", news=news, **data)
     return True
 
 

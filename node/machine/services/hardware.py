@@ -10,6 +10,7 @@ from django.db import transaction
 from django.utils import timezone
 
 from capabilities.rules.refusal import Refusal
+from node.alarm.services import disk_tell
 from node.machine.rules.hardware import HardwareFacts, Usage
 from node.models import ForeignContainer, Node, NodeEvent, UsageSample
 from node.outside import OUTSIDE, Probe
@@ -111,6 +112,7 @@ def record_sample(node: Node) -> UsageSample:
             gpus=[use.document() for use in usage.gpus],
         )
         changed(f"node.{node.pk}")
+        disk_tell(node, usage)
     return sample
 
 

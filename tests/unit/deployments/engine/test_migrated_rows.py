@@ -300,5 +300,7 @@ def test_the_engine_goes_on_from_every_state_of_the_earlier_release(subtests: py
         for steps in begun.values():
             next(steps)
     for name, steps in begun.items():
+        # On a busy machine the migrations take so long that the other site would count as lost.
+        Part.objects.update(heard_at=timezone.now())
         with subtests.test(name):
             next(steps, None)

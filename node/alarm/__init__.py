@@ -1,0 +1,1 @@
+"""Tells operators of trouble with nodes, other sites, certificates and grants."""

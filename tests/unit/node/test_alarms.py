@@ -1,0 +1,167 @@
+"""What operators are told: once while it lasts, and again after it was mended."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from django.test import Client
+from django.utils import timezone
+
+from capabilities import services
+from capabilities.models import Anchor
+from capabilities.rules.numbers import NUMBERS
+from node.alarm import services as alarms
+from node.alarm.rules import Validity, disk_percent
+from node.firewall.rules.egress import Proof
+from node.firewall.services import failure_accept, record
+from node.models import Peer
+from node.notice.models import Notice
+from node.outside import OUTSIDE
+from node.peers.rules.delivery import Unreachable
+from node.peers.services.peers import peer_learn
+from node.workers.services import beat, leave, newly_lost
+from tests.support.tls_proxy import TlsProxy, tls_proxy
+from tests.unit.deployments.played_site import Provider, known
+from tests.unit.node.doorway import House, house
+from tests.unit.node.machines import GIB, StillProbe, make_node, usage
+from tests.unit.node.other_site import reachable
+from workers.probes import certificates
+from workers.tasks import monitor, peers
+
+pytestmark = pytest.mark.django_db
+
+
+@pytest.fixture
+def here() -> Iterator[House]:
+    with house() as made:
+        yield made
+
+
+def told(here: House) -> list[str]:
+    """Return the titles of the notices since the last call. Each is for the operator, and leads to a page."""
+    rows = list(Notice.objects.filter(read_at=None).order_by("pk"))
+    Notice.objects.update(read_at=timezone.now())
+    client = Client()
+    client.force_login(here.root.user)
+    for row in rows:
+        assert (row.to, client.get(row.path).status_code) == (here.root, 200)
+    return [row.title for row in rows]
+
+
+def test_a_lost_node_is_told_once_for_each_loss_and_a_stopped_one_never(here: House) -> None:
+    node, stopped = make_node(), make_node("stopped")
+    beat(stopped, timezone.now(), starting=True)
+    leave(stopped, timezone.now())
+    for _ in range(2):
+        beat(node, timezone.now(), starting=True)
+        monitor.troubles()
+        assert told(here) == []
+        newly_lost(timezone.now() + timedelta(minutes=1))
+        monitor.troubles()
+        monitor.troubles()
+        assert told(here) == ["The node box is lost"]
+
+
+@pytest.mark.parametrize(
+    ("agreed", "silent_min", "has_work", "lost"),
+    [(True, 1, False, False), (True, 4, False, True), (False, 4, False, False), (False, 1, True, True)],
+)
+def test_a_silent_site_is_lost_if_it_matters_here(
+    here: House, agreed: bool, silent_min: int, has_work: bool, lost: bool
+) -> None:
+    there = Provider()
+    there.other.answer = lambda envelope: {}
+    with reachable(there.other):
+        known(here, there) if agreed else peer_learn(there.other.record(), Peer.Via.HELLO)
+        peer = Peer.objects.get()
+        for _ in range(2):
+            there.other.failures = []
+            peers.greet_back(peer.pk)
+            monitor.troubles()
+            there.other.failures = [Unreachable("connect", "nobody listens")] * 99
+            peers.greet_back(peer.pk)
+            for _ in range(2):
+                later = timezone.now() + timedelta(minutes=silent_min)
+                alarms.sites_tell(later, with_lost_work=[peer.did] * has_work)
+            assert told(here) == [f"The site {peer} is lost"] * lost
+
+
+def test_a_disk_that_swings_around_the_mark_is_one_notice(
+    here: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = []
+    for percent in (84, 85, 83, 90, 79, 86):
+        probe = StillProbe(usage(disk_used_bytes=percent * GIB, disk_free_bytes=(100 - percent) * GIB))
+        monkeypatch.setattr(OUTSIDE, "probe", probe)
+        monitor.sample()
+        found += told(here)
+    assert found == ["The disk of here is 85 % full", "The disk of here is 86 % full"]
+    assert disk_percent(0, 0) == 0
+
+
+def test_a_firewall_that_fails_is_told_unless_that_is_accepted(here: House, settings) -> None:
+    settings.FIREWALL, found = True, []
+    for holds in (True, False, False, True, False, True):
+        record(here.node, Proof(holds, "" if holds else "a guest has reached the host"))
+        monitor.troubles()
+        found.append(len(told(here)))
+    assert found == [0, 1, 0, 0, 1, 0]
+    failure_accept(here.node, accepted=True, by=here.root)
+    record(here.node, Proof(False, "a guest has reached the host"))
+    monitor.troubles()
+    assert told(here) == []
+
+
+@pytest.mark.parametrize(
+    ("life_h", "left_h", "soon"),
+    [(90 * 24, 29 * 24, False), (90 * 24, 14 * 24, True), (12, 3.5, False), (12, 2, True), (12, -1, True)],
+)
+def test_a_certificate_ends_soon_only_after_a_proxy_would_have_renewed_it(
+    life_h: float, left_h: float, soon: bool
+) -> None:
+    end = datetime(2026, 6, 1, tzinfo=UTC)
+    assert Validity(end - timedelta(hours=life_h), end).ends_soon(end - timedelta(hours=left_h)) is soon
+
+
+def test_the_certificate_at_the_address_of_the_site_is_read_and_told_once(
+    here: House, settings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(certificates, "NUMBERS", replace(NUMBERS, certificate_answer_s=5.0))
+    for age, expected in ((timedelta(hours=1), 0), (timedelta(days=80), 1)):
+        with tls_proxy(tmp_path, age=age) as proxy:
+            settings.DMS_PUBLIC_URL = f"https://127.0.0.1:{proxy.port}"
+            monitor.certificates()
+            monitor.certificates()
+        assert len(told(here)) == expected
+    assert Notice.objects.get().title.startswith(f"The certificate of {settings.DMS_PUBLIC_URL} ends on ")
+    assert certificates.validity_at(settings.DMS_PUBLIC_URL) is None
+
+
+def test_the_own_certificate_is_read_from_its_file(tmp_path: Path) -> None:
+    validity = certificates.validity_in(TlsProxy(tmp_path, age=timedelta(days=80)).certificate)
+    assert validity is not None
+    assert validity.ends_soon(timezone.now())
+    assert certificates.validity_in(tmp_path / "key.pem") is None
+
+
+def test_a_grant_that_ends_soon_is_told_once(here: House) -> None:
+    services.grant(here.node.identity, here.person.did, ["/public"], timedelta(days=100))
+    for days, expected in ((80, 0), (90, 1), (91, 0)):
+        alarms.grants_tell(timezone.now() + timedelta(days=days))
+        assert len(told(here)) == expected
+    assert Notice.objects.get().title.startswith("A grant to person ends on ")
+
+
+def test_a_grant_of_another_site_to_this_one_is_told_before_it_ends(here: House) -> None:
+    known(here, Provider())
+    monitor.grants()
+    assert told(here) == []
+    Anchor.objects.update(created_at=timezone.now() - timedelta(days=300))
+    monitor.grants()
+    monitor.grants()
+    (title,) = told(here)
+    assert title.startswith(f"The grant of {Peer.objects.get()} to this site ends on ")

@@ -1,0 +1,48 @@
+"""Reads how long the certificates of this site are valid: its own one, and that of the proxy at its address."""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from capabilities.rules.numbers import NUMBERS
+from node.alarm.rules import Validity
+
+logger = logging.getLogger(__name__)
+
+
+def validity_in(file: Path) -> Validity | None:
+    """Return the validity of the certificate in a file; None if it cannot be read."""
+    try:
+        return _validity(file.read_bytes())
+    except (OSError, ValueError) as fault:
+        logger.info("the certificate in %s cannot be read: %s", file, fault)
+        return None
+
+
+def validity_at(address: str) -> Validity | None:
+    """Return the validity of the certificate that an https address shows; None if it shows none.
+
+    The certificate is not verified: one that has ended must be read, too, and nothing is sent.
+    """
+    try:
+        parts = urlsplit(address)
+        if parts.scheme != "https" or not parts.hostname or not NUMBERS.certificate_answer_s:
+            return None
+        shown = ssl.get_server_certificate(
+            (parts.hostname, parts.port or 443), timeout=NUMBERS.certificate_answer_s
+        )
+        return _validity(shown.encode())
+    except (OSError, ValueError) as fault:
+        logger.info("the certificate of %s cannot be read: %s", address, fault)
+        return None
+
+
+def _validity(pem: bytes) -> Validity:
+    # Most sites have no certificate, and the module takes a moment to load.
+    from cryptography import x509
+
+    certificate = x509.load_pem_x509_certificate(pem)
+    return Validity(certificate.not_valid_before_utc, certificate.not_valid_after_utc)
