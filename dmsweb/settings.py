@@ -191,6 +191,7 @@ EMAIL_PORT = env_int("DMS_EMAIL_PORT", 587)
 EMAIL_HOST_USER = env_text("DMS_EMAIL_USER")
 EMAIL_HOST_PASSWORD = env_text("DMS_EMAIL_PASSWORD")
 EMAIL_USE_TLS = env_bool("DMS_EMAIL_TLS", True)
+DMS_APPRISE_SCHEMES = env_text("DMS_APPRISE_SCHEMES")
 EMAIL_TIMEOUT = 10
 EMAIL_BACKEND = "dmsweb.accounts.mail.SiteMail"
 DEFAULT_FROM_EMAIL = env_text("DMS_EMAIL_FROM", f"dms@{_public.hostname or 'localhost'}")

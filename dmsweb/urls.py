@@ -30,6 +30,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("queue/", include("deployments.queue.urls")),
     path("usage/", include("deployments.usage.urls")),
     path("jobs/", include("deployments.remote.urls")),
+    path("notices/", include("node.notice.urls")),
     path("peers/", include("node.peers.urls")),
     path("help/", include("dmsweb.manual.urls")),
     path("join/", landing, name="invitation"),

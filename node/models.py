@@ -16,6 +16,8 @@ from node.backup.models import BackupRun as BackupRun
 from node.backup.models import Snapshot as Snapshot
 from node.firewall.models import FirewallRule as FirewallRule
 from node.image.models import Image as Image
+from node.notice.models import Channel as Channel
+from node.notice.models import Delivery as Delivery
 from node.notice.models import Notice as Notice
 from node.peers.models import Invitation as Invitation
 from node.peers.models import NetworkHost as NetworkHost

@@ -84,6 +84,8 @@ class Outside:
     port_holder: Callable[[int, bool], str] | None = None
     # Returns the addresses at which the web processes of the site listen now.
     site_urls: Callable[[], list[str]] = list
+    # Returns the sender of the site's mail; empty if the site sends none.
+    mail_sender: Callable[[], str] = str
     # Returns what a worker node needs: database_url, redis_url, faults [(sentence, hint)], warnings.
     shared: Callable[[], dict[str, Any]] | None = None
 

@@ -115,6 +115,15 @@ RULES: list[Rule] = [
         moment="expires_at",
         kept_s=NUMBERS.expired_kept_s,
     ),
+    Stays(
+        model="node.Channel", why=f"{NUMBERS.notice_channels_max} at most for a person, beside bell and mail"
+    ),
+    Aged(
+        model="node.Delivery",
+        why="one for each notice and channel, and one for each test",
+        moment="asked_at",
+        kept_s=NUMBERS.deliveries_kept_s,
+    ),
     Aged(
         model="node.Notice",
         why="one for each person who is told something",

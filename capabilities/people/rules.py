@@ -29,6 +29,7 @@ OWN = (
     "/dms/cap/waive",
     "/dms/me",
     "/dms/node/deployment/share/leave",
+    "/dms/notice",
     "/dms/organisation/join",
     "/dms/organisation/member",
     "/dms/organisation/open",

@@ -534,6 +534,16 @@ class Numbers(BidNumbers):
     # Notices.
     notices_kept_s: float = 90 * 86_400.0
     notices_max: int = 5_000
+    notices_at_once: int = 8
+    notice_channels_max: int = 10
+    notice_look_s: float = 5.0
+    notice_timeout_s: float = 15.0
+    notice_retry_s: float = 5.0
+    notice_retry_max_s: float = 3_600.0
+    notice_patience_s: float = 3 * 86_400.0
+    notice_former_secret_s: float = 86_400.0
+    notice_tests_burst: int = 20
+    deliveries_kept_s: float = 30 * 86_400.0
 
     # Backups by restic.
     backup_look_s: float = 30.0  # between two looks whether a backup or a proof is due

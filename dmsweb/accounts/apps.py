@@ -14,9 +14,12 @@ class AccountsConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Register the behaviors about people, and the receivers of django-allauth's signals."""
+        """Register the behaviors about people, the sender of mail, and the receivers of django-allauth's signals."""
+        from dmsweb.accounts.mail import present_sender
         from node.actors.registry import load_behaviors
+        from node.outside import OUTSIDE
 
+        OUTSIDE.mail_sender = present_sender
         load_behaviors("dmsweb.accounts")
         import_module("dmsweb.accounts.login.audit")
         import_module("dmsweb.accounts.openid.logins")

@@ -33,6 +33,11 @@ def mail_sender(values: Values) -> str:
     return values.text("mail_from") or f"dms@{urlsplit(values.text('address')).hostname or 'localhost'}"
 
 
+def present_sender() -> str:
+    """Return the sender of the site's mail now; empty if it sends none."""
+    return mail_sender(Values()) if mails() else ""
+
+
 def mail_server(values: Values) -> EmailBackend:
     """Return the connection to the mail server; it is not open yet."""
     port, encrypted = int(values["mail_port"]), bool(values["mail_tls"])

@@ -66,6 +66,11 @@ TOPICS = (
         "me tokens login behaviors dms/token",
     ),
     Topic(
+        "Notices",
+        "Your notices, the channels through which they reach you, and their deliveries.",
+        "dms/notice",
+    ),
+    Topic(
         "Capabilities and audit",
         "Tokens that grant rights, and the log of who did what.",
         "grants audit dms/cap",

@@ -172,6 +172,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "Show who waits in which order and why, or set weights.",
     ),
     "volume": ("dmsweb.cli.deployment.volume:volume", "List, show or delete volumes."),
+    "notice": ("dmsweb.cli.accounts.notice:notice", "List your notices; choose what reaches you, and where."),
     "secret": (
         "dmsweb.cli.rights.secret:secret",
         "Set, list or delete secrets, which containers get when they start.",
@@ -228,7 +229,7 @@ SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
     "Deploy": "run deploy compose plan ask-above validate translate vm",
     "Change": "apply history rollback scale promote move",
-    "Look": "ps ls get show inspect logs wait stats subnet top queue",
+    "Look": "ps ls get show inspect logs wait stats subnet top queue notice",
     "Control": "stop start restart share cancel shutdown delete rm prune",
     "Use what runs": "exec cp open publish service-token forward connect disconnect",
     "Keep": "volume image images pull secret registry template",

@@ -162,6 +162,13 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/workers/end": "remove {Node:node} from the site",
     "/dms/node/workers/invite": "invite a machine[ as {Node}]",
     "/dms/node/workers/redeem": "join as a worker node",
+    "/dms/notice/channel/add": "add the channel {Name} for notices",
+    "/dms/notice/channel/remove": "remove the channel {Name} for notices",
+    "/dms/notice/channel/renew": "renew the signing secret of the channel {Name}",
+    "/dms/notice/channel/set": "change the channel {Name} for notices",
+    "/dms/notice/channel/test": "test the channel {Name} for notices",
+    "/dms/notice/delivery/again": "send a notice again",
+    "/dms/notice/read": "mark notices as read",
     "/dms/organisation/join": Either(
         "Withdraw", False, "withdraw the request to join {Name:team}", "ask to join {Name:team}"
     ),

@@ -72,5 +72,5 @@ def overview(request: HttpRequest) -> HttpResponse:
 @require_safe
 @login_required
 def bar_state(request: HttpRequest) -> HttpResponse:
-    """Return the node's state in the bar and the notice of a missing worker, which live pages fetch."""
+    """Return the node's state in the bar, the bell and the warning of a missing worker, which live pages fetch."""
     return render(request, "parts/bar_live.html", bar(request))

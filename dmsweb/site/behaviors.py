@@ -27,6 +27,9 @@ class SiteSettingsRequest(Message):
     mail_user: str | None = None
     mail_password: str | None = None
     mail_from: str | None = None
+    apprise_schemes: str | None = Field(
+        None, description="The schemes of Apprise that members may use for notices: slack, tgram."
+    )
     login_issuer: str | None = Field(
         None, description="The OpenID Connect provider. Another one removes the stored client secret."
     )

@@ -128,7 +128,7 @@ class MailForm(Section):
     """The mail server."""
 
     key, title, icon = "mail", "Mail", "mail"
-    about = "With a mail server, people can confirm their addresses and reset a forgotten password."
+    about = "With a mail server, people get notices, and can reset a forgotten password."
     mail_host = _text("SMTP server", example="smtp.example.org")
     mail_port = forms.IntegerField(label="Port", min_value=1, max_value=65_535)
     mail_tls = forms.BooleanField(label="Encrypt the connection", required=False)
@@ -142,6 +142,26 @@ class MailForm(Section):
     def test(self) -> Finding:
         """Log in at the server, and send the test mail."""
         return trials.try_mail(Values(), self.cleaned_data["to"])
+
+
+class NoticesForm(Section):
+    """The services of Apprise that members may use."""
+
+    key, title, icon = "notices", "Notices", "bell"
+    about = "Everybody can get notices by mail and as webhooks. Apprise adds chat services."
+    apprise_schemes = _text(
+        "Schemes of Apprise that members may use",
+        "A scheme whose address names a server, such as ntfy or json, lets members reach the site's own network.",
+        "slack, discord, tgram",
+    )
+
+    def test(self) -> Finding:
+        """Say what members may use."""
+        if schemes := Values().text("apprise_schemes"):
+            return Finding(
+                "success", f"Members may use {schemes}.", "Each of them can test their own address."
+            )
+        return Finding("success", "Members may use no service of Apprise.", "Administrators may use all.")
 
 
 class LoginForm(Section):
@@ -172,4 +192,4 @@ class LoginForm(Section):
         return trials.try_login(Values())
 
 
-SECTIONS: tuple[type[Section], ...] = (NameForm, AddressForm, DomainForm, MailForm, LoginForm)
+SECTIONS: tuple[type[Section], ...] = (NameForm, AddressForm, DomainForm, MailForm, NoticesForm, LoginForm)

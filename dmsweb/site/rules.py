@@ -14,6 +14,7 @@ from capabilities.rules.hosts import loopback
 from capabilities.rules.refusal import Refusal
 from deployments.open.rules import domain_named
 from dmsweb.accounts.openid.rules.groups import group_rules
+from node.notice.rules.addresses import schemes_check
 from node.peers.rules.addresses import address_check
 
 # Django reads "*" and a leading dot in an allowed host as patterns, so neither may pass.
@@ -117,6 +118,7 @@ CHECKS: Final[dict[str, Callable[[str], str]]] = {
     "mail_user": ascii_check,
     "mail_password": ascii_check,
     "mail_from": mailbox_check,
+    "apprise_schemes": schemes_check,
     "login_issuer": issuer_check,
     "login_groups": groups_check,
     "login_scope": scope_check,

@@ -43,6 +43,7 @@ SETTINGS: Final = {
         Setting("mail_user", "DMS_EMAIL_USER", "EMAIL_HOST_USER", "mail_host"),
         Setting("mail_password", "DMS_EMAIL_PASSWORD", "EMAIL_HOST_PASSWORD", "mail_host", secret=True),
         Setting("mail_from", "DMS_EMAIL_FROM", "DEFAULT_FROM_EMAIL", "mail_host"),
+        Setting("apprise_schemes", "DMS_APPRISE_SCHEMES", "DMS_APPRISE_SCHEMES"),
         Setting("login_issuer", "DMS_OIDC_ISSUER"),
         Setting("login_name", "DMS_OIDC_NAME", leader="login_issuer", default="single sign-on"),
         Setting("login_client_id", "DMS_OIDC_CLIENT_ID", leader="login_issuer"),

@@ -7,7 +7,8 @@ import uuid
 from django.db import models
 from django.utils import timezone
 
-from node.notice.rules.kinds import ABOUT, Kind
+from capabilities.audit.recorder import Recorded
+from node.notice.rules.kinds import ABOUT, About, Kind, Way, wanted
 
 
 class Notice(models.Model):
@@ -39,6 +40,73 @@ class Notice(models.Model):
         return self.title
 
     @property
-    def trouble(self) -> bool:
-        """Whether somebody has to act."""
-        return ABOUT[Kind(self.kind)].trouble
+    def about(self) -> About:
+        """How pages show its kind."""
+        return ABOUT[Kind(self.kind)]
+
+
+class Channel(Recorded):
+    """A way to one person. The bell and mail work without a row, until a choice or a delivery needs one."""
+
+    not_recorded = ("sealed", "renewed_at")
+
+    owner = models.ForeignKey("capabilities.Identity", on_delete=models.CASCADE, related_name="+")
+    name = models.CharField(max_length=32)
+    way = models.CharField(max_length=8, choices=[(one.value, one.value) for one in Way])
+    shown = models.CharField(
+        max_length=300, blank=True, help_text="The part of the address that is no secret."
+    )
+    sealed = models.BinaryField(
+        null=True, help_text="Address and signing secrets, encrypted under the site's key."
+    )
+    renewed_at = models.DateTimeField(null=True, blank=True, help_text="The signing secret changed then.")
+    choices = models.JSONField(
+        default=dict, blank=True, help_text="Yes or no by kind; others have their default."
+    )
+    on = models.BooleanField(default=True)
+
+    class Meta:
+        ordering = ["pk"]
+        constraints = [models.UniqueConstraint(fields=["owner", "name"], name="channel_once")]
+
+    def __str__(self) -> str:
+        return self.name
+
+    def wants(self, kind: Kind) -> bool:
+        """Say whether the person has chosen this kind for the channel."""
+        return wanted(Way(self.way), self.choices, kind)
+
+
+class Delivery(models.Model):
+    """A notice on its way through one channel; without a notice, a test.
+
+    waiting -> delivered | failed. The person can make an ended one wait again.
+    """
+
+    class State(models.TextChoices):
+        """Whether the receiver has taken it, or the site has given up."""
+
+        WAITING = "waiting"
+        DELIVERED = "delivered"
+        FAILED = "failed"
+
+    channel = models.ForeignKey(Channel, on_delete=models.CASCADE, related_name="deliveries")
+    notice = models.ForeignKey(
+        Notice, null=True, blank=True, on_delete=models.CASCADE, related_name="deliveries"
+    )
+    uid = models.UUIDField(default=uuid.uuid4, editable=False, help_text="That of the notice.")
+    state = models.CharField(max_length=10, choices=State.choices, default=State.WAITING)
+    tries = models.PositiveIntegerField(default=0)
+    answer = models.CharField(max_length=400, blank=True, help_text="The outcome of the last try.")
+    asked_at = models.DateTimeField(default=timezone.now, db_index=True)
+    tried_at = models.DateTimeField(null=True, blank=True)
+    due_at = models.DateTimeField(default=timezone.now)
+
+    class Meta:
+        ordering = ["-pk"]
+        verbose_name_plural = "deliveries"
+        constraints = [models.UniqueConstraint(fields=["channel", "notice"], name="delivery_once")]
+        indexes = [models.Index(fields=["state", "due_at"], name="delivery_due")]
+
+    def __str__(self) -> str:
+        return self.notice.title if self.notice else "A test"

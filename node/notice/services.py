@@ -8,16 +8,21 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable
+from datetime import datetime
 from textwrap import shorten
 from typing import Final
 
 from django.db.models import QuerySet
+from django.utils import timezone
 
 from capabilities.models import Identity
-from node.notice.models import Notice
-from node.notice.rules.kinds import Kind
-from node.notice.selectors import operators
+from node.notice.models import Channel, Notice
+from node.notice.rules.kinds import Kind, Way
+from node.notice.selectors import live_group, operators
+from node.pages.live import changed
+from node.wake import NETWORK, wake
 
+SWEEP: Final = "workers.notice.tasks.sweep"
 KEY_MAX: Final = 200
 TITLE_MAX: Final = 200
 TEXT_MAX: Final = 2000
@@ -49,6 +54,13 @@ def mended_except(kind: Kind, *, keys: Iterable[str], prefix: str = "") -> None:
     _release(lasting.exclude(key__in=[_stored(key) for key in keys]))
 
 
+def notices_read(person: Identity, notices: QuerySet[Notice], now: datetime) -> int:
+    """Mark notices of a person as read. Return how many of them were unread."""
+    marked = notices.filter(to=person, read_at=None).update(read_at=now)
+    changed(live_group(person.pk))
+    return marked
+
+
 def _release(notices: QuerySet[Notice]) -> None:
     # Sweeps call this all the time, and with SQLite an update waits for other writers even if it changes no row.
     if notices.exists():
@@ -72,4 +84,11 @@ def _write(people: list[Identity], kind: Kind, key: str, title: str, text: str, 
     title = shorten(title.replace("\0", ""), TITLE_MAX, placeholder="…")
     text = text.replace("\0", "")[:TEXT_MAX]
     rows = [Notice(to=one, kind=kind, key=_stored(key), title=title, text=text, path=path) for one in people]
-    Notice.objects.bulk_create(rows, ignore_conflicts=True)
+    bells = Channel.objects.filter(owner__in=people, way=Way.BELL)
+    silent = {bell.owner_id for bell in bells if not (bell.on and bell.wants(kind))}
+    for row in rows:
+        row.read_at = timezone.now() if row.to_id in silent else None
+    if rows:
+        Notice.objects.bulk_create(rows, ignore_conflicts=True)
+        changed(*(live_group(one.pk) for one in people))
+        wake(SWEEP, queue=NETWORK)

@@ -23,6 +23,10 @@ class SiteSettings(Recorded):
     mail_password = models.BinaryField(null=True, blank=True, help_text="Encrypted under the site's key.")
     mail_from = models.CharField("sender of mail", max_length=255, blank=True)
 
+    apprise_schemes = models.CharField(
+        max_length=1000, blank=True, help_text="Members may use these for notices."
+    )
+
     login_issuer = models.CharField(max_length=500, blank=True)
     login_name = models.CharField(max_length=100, blank=True)
     login_client_id = models.CharField(max_length=255, blank=True)

@@ -48,6 +48,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "remote-volumes": every("workers.tasks.volumes.known", NUMBERS.volume_remote_s, "network"),
     "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
     "transfers": every("workers.tasks.transfers.sweep", NUMBERS.transfer_retry_s, "network"),
+    "notices": every("workers.notice.tasks.sweep", NUMBERS.notice_look_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
 OF_THE_NODE: dict[str, Entry] = {

@@ -90,7 +90,10 @@ GROUPS: dict[str, list[Variable]] = {
             "`off`: the node has no [firewall](firewall.md), and guests reach what the machine reaches",
             "on",
         ),
-        V("DMS_DOWNLOAD_HOSTS", "private hosts for [downloads](files.md#from-the-web), separated by commas"),
+        V(
+            "DMS_DOWNLOAD_HOSTS",
+            "private hosts for [downloads](files.md#from-the-web) and webhooks, separated by commas",
+        ),
         V(
             "DMS_PRIVATE_SUBNETS",
             "the range for the [networks](container-networks.md#subnets) of deployments",
@@ -125,6 +128,13 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_OPEN_CONNECTIONS_MAX", "connections to services"),
         V("DMS_LOG_FOLLOWERS_MAX", "followed logs"),
         V("DMS_QUEUE_MAX", "places in the queue"),
+    ],
+    "Notices": [
+        V("DMS_APPRISE_SCHEMES", "the [schemes of Apprise](notices.md#apprise) that members may use", "none"),
+        V("DMS_NOTICE_TIMEOUT_S", "the time that a receiver has for its answer"),
+        V("DMS_NOTICE_RETRY_S", "the first [pause between tries](notices.md#delivery)"),
+        V("DMS_NOTICE_RETRY_MAX_S", "the longest one"),
+        V("DMS_NOTICE_PATIENCE_S", "The site gives a delivery up after this time."),
     ],
     "How long data stays": [
         V("DMS_DEPLOYMENT_KEPT_S", "[ended deployments](retention.md); 0: until somebody deletes them"),

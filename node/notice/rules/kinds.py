@@ -8,7 +8,7 @@ from enum import StrEnum
 from typing import Final
 
 # Every person has this capability. One who has lost it gets no notices.
-LISTENS: Final = "/dms/me/notice"
+LISTENS: Final = "/dms/notice/list"
 # Operators and admins have this one.
 OPERATES: Final = "/dms/node/drain"
 
@@ -43,28 +43,34 @@ class Way(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class About:
-    """The words for a kind. `trouble`: somebody has to act. `operators`: it concerns the site, not a person's work."""
+    """How pages show a kind. `operators`: it concerns the site, and not a person's work."""
 
     label: str
-    trouble: bool = True
+    icon: str
+    colour: str
     operators: bool = False
+
+    @property
+    def trouble(self) -> bool:
+        """Whether somebody may have to act."""
+        return self.colour in ("orange", "red")
 
 
 ABOUT: Final[Mapping[Kind, About]] = {
-    Kind.ENDED: About("Work has ended", trouble=False),
-    Kind.FAILED: About("Work has failed"),
-    Kind.RESTARTING: About("A service keeps restarting"),
-    Kind.WENT_BACK: About("A change went back to an earlier version"),
-    Kind.LEFT_QUEUE: About("Work has left the queue", trouble=False),
-    Kind.NEARLY_USED: About("Time or quota is nearly used"),
-    Kind.MUST_MOVE: About("Work has to move"),
-    Kind.SHARED: About("Something is shared with you", trouble=False),
-    Kind.NODE_LOST: About("A node is lost", operators=True),
-    Kind.SITE_LOST: About("A site is lost", operators=True),
-    Kind.DISK_FULL: About("A disk is nearly full", operators=True),
-    Kind.FIREWALL_DOWN: About("A firewall is down", operators=True),
-    Kind.BACKUP_FAILED: About("A backup or its proof has failed", operators=True),
-    Kind.EXPIRING: About("A certificate or grant is about to end", operators=True),
+    Kind.ENDED: About("Work has ended", "circle-check", "green"),
+    Kind.FAILED: About("Work has failed", "circle-x", "red"),
+    Kind.RESTARTING: About("A service keeps restarting", "refresh", "orange"),
+    Kind.WENT_BACK: About("A change went back to an earlier version", "history", "orange"),
+    Kind.LEFT_QUEUE: About("Work has left the queue", "player-play", "blue"),
+    Kind.NEARLY_USED: About("Time or quota is nearly used", "clock", "orange"),
+    Kind.MUST_MOVE: About("Work has to move", "arrows-exchange", "orange"),
+    Kind.SHARED: About("Something is shared with you", "user-plus", "blue"),
+    Kind.NODE_LOST: About("A machine is lost", "server-2", "red", operators=True),
+    Kind.SITE_LOST: About("A site is lost", "world", "red", operators=True),
+    Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),
+    Kind.FIREWALL_DOWN: About("A firewall is down", "shield-lock", "red", operators=True),
+    Kind.BACKUP_FAILED: About("A backup or its proof has failed", "archive", "red", operators=True),
+    Kind.EXPIRING: About("A certificate or grant is about to end", "certificate", "orange", operators=True),
 }
 
 

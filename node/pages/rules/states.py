@@ -94,6 +94,7 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Gone", "circle-x", "red", ()),
     ("Banned", "circle-x", "red", ()),
     ("Blocked", "circle-x", "red", ()),
+    ("Delivered", "circle-check", "green", ()),
     ("Undelivered", "circle-x", "red", ()),
     ("Used", "circle-check", "green", ()),
     ("Ending", "alert-triangle", "orange", ()),

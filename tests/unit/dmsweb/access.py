@@ -87,6 +87,9 @@ V: /dms/node/volume/copy/list
 A: /dms/allowance/give /dms/allowance/withdraw /dms/firewall/accept /dms/firewall/set
 V: /dms/firewall/status
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
+V: /dms/notice/list /dms/notice/read /dms/notice/delivery/list /dms/notice/delivery/again /dms/notice/channel/list
+V: /dms/notice/channel/add /dms/notice/channel/set /dms/notice/channel/renew /dms/notice/channel/remove
+V: /dms/notice/channel/test
 V: /dms/organisation/join /dms/organisation/open
 V: /dms/node/allocation/stats /dms/node/allocations/list /dms/node/benchmark/status /dms/node/capability/get
 V: /dms/node/container/list /dms/node/deployment/info /dms/node/deployment/list /dms/node/deployment/logs
@@ -149,6 +152,7 @@ V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/
 D: POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/ POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 V: api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/
 V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ deployments/
+V: notices/ POST:notices/ notices/channels/ POST:notices/channels/
 V: capabilities/ search/
 V: peers/messages/ peers/topology/ peers/topology/sites/
 V: peers/<int:pk>/ peers/<int:pk>/rtt/

@@ -185,6 +185,8 @@ NAMED: dict[str, dict[str, Any]] = {
     "/cap/": {"id": 1},
     "/invit": {"id": 1},
     "/outgoing/": {"id": 1},
+    "/notice/": {"id": 1, "name": "hook", "secreturl": "http://127.0.0.1:9/"},
+    "/notice/channel/add": {"name": "second"},
 }
 TASK = world.ensemble({"hello": world.allocation()})
 
@@ -198,6 +200,8 @@ def rows_of_every_kind(people: People) -> Rows:
         ("/dms/team/new", {"Name": "lab/team"}),
         ("/dms/organisation/member", {"Organisation": "lab", "User": "bob"}),
         ("/dms/role/set", {"Name": "own", "Capabilities": ["/public"]}),
+        ("/dms/notice/channel/add", {"Name": "hook", "SecretURL": "http://127.0.0.1:9/"}),
+        ("/dms/notice/channel/test", {"Name": "hook"}),
         ("/dms/node/deployment/secret/set", {"Name": "data", "Secret": "value"}),
     ):
         invoke(identity=alice, path=path, payload=payload, source="rest")

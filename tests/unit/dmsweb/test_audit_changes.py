@@ -32,9 +32,11 @@ NOT_RECORDED = {
     "capabilities": {"auditentry", "auditseal", "identity"},
     "node": {
         "benchmarkrun",
+        "delivery",
         "foreigncontainer",
         "networkhost",
         "nodeevent",
+        "notice",
         "outgoing",
         "peerevent",
         "periodictask",

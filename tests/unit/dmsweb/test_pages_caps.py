@@ -298,7 +298,7 @@ def test_reading_the_page_costs_the_same_for_one_token_and_for_many(people, djan
     for number in range(20):
         grant(people.node.identity, people.identity("bob").did, [f"/dms/x{number}"], DAY)
     client = people.client("alice")
-    with django_assert_max_num_queries(45):
+    with django_assert_max_num_queries(46):
         client.get(URL)
 
 

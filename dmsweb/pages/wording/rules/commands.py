@@ -67,6 +67,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     **_each(Page("Messages", "messages"), "peers outgoing"),
     **_each(Page("People", "people"), "user", "role"),
     **_each(Page("Teams", "teams"), "team"),
+    **_each(Page("Notices", "notices"), "notice"),
     **_each(Page("API tokens", "tokens"), "user token"),
     **_each(Page("Capabilities", "capabilities"), "cap"),
     **_each(

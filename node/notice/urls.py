@@ -1,0 +1,12 @@
+"""Pages of notices."""
+
+from __future__ import annotations
+
+from django.urls import path
+
+from node.notice import views
+
+urlpatterns = [
+    path("", views.notices, name="notices"),
+    path("channels/", views.channels, name="notice-channels"),
+]

@@ -1,0 +1,70 @@
+"""Addresses of channels, and the pauses between tries."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from capabilities.rules.refusal import Refusal
+from node.notice.rules.addresses import address_read, schemes_check
+from node.notice.rules.kinds import ABOUT, Kind
+from node.notice.rules.letters import pause_s
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        ("example.org/hook", "does not begin with a scheme"),
+        ("https:///hook", "no valid host"),
+        ("https://example.org:99999/", "no valid host"),
+        ("https://[::1/", "no valid host"),
+        ("https://bücher.example/", "beyond ASCII"),
+        ("slack://a/b/c json://elsewhere", "a space"),
+        ("json://elsewhere", "does not allow json://"),
+        ("slack://a/b/c?template=/a/file", "option 1"),
+        ("slack://a/b/c?format=text;TEMPLATE=/a/file", "option 2"),
+        ("slack://a/b/c/#room?%74emplate=/a/file", "option 1"),
+        (f"https://example.org/{'a' * 2000}", "2020 characters"),
+    ],
+    ids=lambda value: value[:40],
+)
+def test_a_wrong_address_is_refused_with_its_fault(text, said):
+    with pytest.raises(Refusal, match=said):
+        address_read(text, ["slack"])
+
+
+def test_an_administrator_may_use_every_scheme_and_option():
+    assert address_read("Slack://a/b/c?template=/a/file", None).shown == "slack://"
+
+
+def test_no_text_breaks_the_reader_or_shows_its_token():
+    chance = random.Random(38)
+    parts = [*"/:@?#&;[]%.= \nü", "host", "80", "::1", "://", "format"]
+    accepted = 0
+    for _ in range(3000):
+        noise = ["".join(chance.choices(parts, k=chance.randrange(4))) for _ in range(2)]
+        text = f"{chance.choice(['https', 'slack', 'json'])}://{noise[0]}host/hidden{noise[1]}"
+        try:
+            shown = repr(address_read(text, ["slack"]))
+            accepted += 1
+        except Refusal as refusal:
+            shown = refusal.told
+        assert "hidden" not in shown, text
+    assert accepted > 300
+
+
+def test_the_list_of_schemes_gets_its_usual_form():
+    assert schemes_check("Slack://,tgram  slack") == "slack, tgram"
+    for wrong in ("https", "a/b"):
+        with pytest.raises(Refusal):
+            schemes_check(wrong)
+
+
+def test_pauses_double_up_to_an_hour():
+    assert [pause_s(tries) for tries in (1, 2, 3, 11, 10_000)] == [5, 10, 20, 3600, 3600]
+    assert (pause_s(1, 60), pause_s(1, float("inf"))) == (60, 3600)
+
+
+def test_every_kind_has_its_words():
+    assert set(ABOUT) == set(Kind)

@@ -1,0 +1,1 @@
+"""Sends notices by mail, as webhooks, and through Apprise."""

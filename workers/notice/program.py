@@ -1,0 +1,36 @@
+"""A program that sends one message through Apprise. It reads JSON from its input, and answers with its exit code."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+from typing import Final
+
+SENT: Final = 0
+REFUSED: Final = 3
+NOT_UNDERSTOOD: Final = 4
+
+
+def main() -> int:
+    """Send the message and return the exit code."""
+    asked = json.load(sys.stdin)
+    signal.alarm(asked["limit_s"])  # it ends in time even if its worker was killed
+    import apprise
+
+    asset = apprise.AppriseAsset(app_id="dmsweb", app_desc=asked["site"], async_mode=False)
+    # `Apprise.add` would split the text into several addresses, of which only the first was checked.
+    service = apprise.Apprise.instantiate(asked["address"], asset=asset)
+    if service is None:
+        return NOT_UNDERSTOOD
+    sent = apprise.Apprise(service, asset=asset).notify(
+        asked["body"],
+        title=asked["title"],
+        notify_type=apprise.NotifyType.FAILURE if asked["trouble"] else apprise.NotifyType.INFO,
+        body_format=apprise.NotifyFormat.TEXT,
+    )
+    return SENT if sent else REFUSED
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,42 @@
+"""Chooses the sender for a channel, and sends mail."""
+
+from __future__ import annotations
+
+import smtplib
+from email.utils import parseaddr
+
+from django.core.mail import EmailMessage
+
+from node.notice.rules.kinds import Way
+from node.notice.rules.letters import Answer, Letter, Target
+from node.outside import OUTSIDE
+from workers.notice.by_apprise import send_to_service
+from workers.notice.webhook import send_webhook
+
+
+def send(way: Way, target: Target, letter: Letter) -> Answer:
+    """Try once to send the letter."""
+    senders = {Way.MAIL: send_mail, Way.WEBHOOK: send_webhook, Way.APPRISE: send_to_service}
+    return senders[way](target, letter)
+
+
+def send_mail(target: Target, letter: Letter) -> Answer:
+    """Give the letter to the site's mail server. Members read the answer, so it does not describe that server."""
+    sender = OUTSIDE.mail_sender()
+    headers = {
+        "Message-ID": f"<{letter.id}@{parseaddr(sender)[1].rpartition('@')[2] or 'localhost'}>",
+        "Auto-Submitted": "auto-generated",  # no absence note answers it
+        "X-DMS-Kind": letter.kind,
+    }
+    body = f"{letter.body}\n\n-- \nYou choose what {letter.site} sends you behind the bell on its pages.\n"
+    try:
+        sent = EmailMessage(letter.subject, body, sender, [target.address], headers=headers).send()
+    except smtplib.SMTPRecipientsRefused:
+        return Answer(False, "the mail server refuses your address")
+    except smtplib.SMTPResponseException as fault:
+        return Answer(
+            False, f"the mail server answered {fault.smtp_code}; an administrator can test it in Settings"
+        )
+    except (OSError, ValueError):
+        return Answer(False, "the mail server cannot be used; an administrator can test it in Settings")
+    return Answer(bool(sent), "the mail server has taken it" if sent else "this site has no mail server")

@@ -1,0 +1,35 @@
+"""Tasks that send notices, on the queue `network`."""
+
+from __future__ import annotations
+
+from celery import shared_task
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from node.models import Channel
+from node.notice.deliveries import channels_due, deliver_next, notices_route
+from node.notice.services import SWEEP
+from node.wake import NETWORK, wake
+from workers.notice.sending import send
+from workers.runtime.alone import alone
+from workers.runtime.pool import Lane, holder_in, send_once
+
+NOTICES = Lane("notices", NUMBERS.notices_at_once)
+
+
+@shared_task(name=SWEEP)
+@alone
+def sweep() -> None:
+    """Give new notices to their channels, and send a task for each channel that has something due."""
+    notices_route()
+    for key in channels_due(timezone.now()):
+        send_once(deliver.name, key, queue=NETWORK)
+
+
+@shared_task
+@NOTICES(holder_in(Channel))
+@alone
+def deliver(channel_pk: int) -> None:
+    """Try one delivery. The next one queues behind other people's, so a slow receiver keeps no thread for long."""
+    if deliver_next(channel_pk, send):
+        wake(deliver.name, channel_pk, queue=NETWORK)

@@ -1,0 +1,97 @@
+"""Sends a webhook to a public address. It follows no redirection, and reads nothing but the head of the answer."""
+
+from __future__ import annotations
+
+import base64
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from http import HTTPStatus
+from typing import Any
+from urllib.parse import unquote, urlsplit
+
+import httpcore
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from node.notice.rules.letters import Answer, Letter, Target, signed_headers
+from node.workers.stopping import cut_when_stopping, leave_if_stopping
+from workers.files.web import Guarded, header
+
+FAULTS = (httpcore.NetworkError, httpcore.TimeoutException, httpcore.ProtocolError)
+
+
+def send_webhook(target: Target, letter: Letter) -> Answer:
+    """Post the signed letter."""
+    parts = urlsplit(target.address)
+    headers = {
+        "Host": parts.netloc.rpartition("@")[2],
+        "User-Agent": "dmsweb",
+        "Content-Type": "application/json",
+    }
+    headers |= signed_headers(letter, target.secrets, timezone.now())
+    if parts.username:
+        login = unquote(f"{parts.username}:{parts.password or ''}").encode()
+        headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+    limit_s = NUMBERS.notice_timeout_s
+    timeouts = dict.fromkeys(("connect", "read", "write"), limit_s)
+    try:
+        with (
+            _cut_after(limit_s) as trace,
+            httpcore.ConnectionPool(
+                ssl_context=ssl.create_default_context(), network_backend=Guarded()
+            ) as pool,
+            pool.stream(
+                "POST",
+                target.address,
+                headers=list(headers.items()),
+                content=letter.payload(),
+                extensions={"timeout": timeouts, "trace": trace},
+            ) as answer,
+        ):
+            return _answer(answer.status, header(answer, "retry-after"))
+    except Refusal as refusal:
+        return Answer(False, refusal.told)
+    except httpcore.ConnectError as fault:
+        leave_if_stopping()
+        return Answer(False, f"no connection: {fault}")
+    except FAULTS:
+        # The library's words may quote what the receiver has sent.
+        leave_if_stopping()
+        return Answer(False, f"no valid answer within {limit_s:g} s")
+
+
+def _answer(status: int, retry_after: str) -> Answer:
+    said = f"status {status}"
+    if status == HTTPStatus.GONE:
+        return Answer(False, f"{said}: the receiver wants no more, so the channel is off", gone=True)
+    if HTTPStatus.MULTIPLE_CHOICES <= status < HTTPStatus.BAD_REQUEST:
+        return Answer(False, f"{said}: a webhook follows no redirection, so add the final address")
+    wait_s = float(retry_after) if retry_after.isdecimal() else 0.0
+    return Answer(HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES, said, wait_s=wait_s)
+
+
+@contextmanager
+def _cut_after(seconds: float) -> Iterator[Callable[[str, Mapping[str, Any]], None]]:
+    """Give a `trace` for httpcore that cuts the connection in time: each byte of a slow answer restarts a timeout."""
+    with ExitStack() as held:
+
+        def trace(event: str, facts: Mapping[str, Any]) -> None:
+            if event.endswith(".connect_tcp.complete"):
+                # TLS takes the original socket over.
+                link = held.enter_context(facts["return_value"].get_extra_info("socket").dup())
+                cut_when_stopping(link)
+                timer = threading.Timer(seconds, _cut, [link])
+                timer.name, timer.daemon = "webhook", True
+                timer.start()
+                held.callback(timer.cancel)
+
+        yield trace
+
+
+def _cut(link: socket.socket) -> None:
+    with suppress(OSError):
+        link.shutdown(socket.SHUT_RDWR)
