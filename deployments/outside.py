@@ -17,6 +17,8 @@ from deployments.logs.text import Piece
 if TYPE_CHECKING:
     from deployments.formats.bundle import Bundle
     from deployments.models import Allocation
+    from node.backup.models import Snapshot
+    from node.backup.rules.snapshots import Entry as BackedUp
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +233,8 @@ class Outside:
     repository: Callable[[str, Repository], Fetched] | None = None
     # Returns the digest that its registry has for the image of an execution, which may have a login. Raises Refusal.
     digest: Callable[[Mapping[str, Any]], str] | None = None
+    # Returns what lies in a folder of the backup of a volume, for the identity with this id. Raises Refusal.
+    backed_up: Callable[[Snapshot, str, int], list[BackedUp]] | None = None
 
 
 OUTSIDE = Outside()

@@ -151,6 +151,7 @@ RULES: list[Rule] = [
         kept_s=NUMBERS.event_retention_s,
         only=~Q(state__in=sorted(TRANSFER_OPEN)),
     ),
+    Stays(model="deployments.VolumeBackup", why="at most one for each volume, with which it goes"),
     Swept(
         model="node.Volume",
         why="a half-made copy is deleted a day after its site last worked on it",

@@ -24,6 +24,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("deployments/", include("deployments.urls")),
     path("volumes/", include("deployments.volume.urls")),
     path("volumes/", include("deployments.browse.urls")),
+    path("volumes/", include("deployments.backup.urls")),
     path("images/", include("deployments.image.urls")),
     path("secrets/", include("deployments.secret.urls")),
     path("vm-images/", include("deployments.vm.urls")),

@@ -16,6 +16,7 @@ class WorkersConfig(AppConfig):
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
         from workers.allocation.terminals import AllocationTerminals
+        from workers.backup.volumes.restoring import entries_in
         from workers.connection.source import AllocationConnections
         from workers.executors.registry import container_name
         from workers.files.git import fetched
@@ -43,5 +44,6 @@ class WorkersConfig(AppConfig):
         DEPLOYMENTS.results = AllocationResults()
         DEPLOYMENTS.files = lambda did: Store.of(settings.DMS_HOME.root, did)
         DEPLOYMENTS.repository = lambda did, named: fetched(Store.of(settings.DMS_HOME.root, did), named)
+        DEPLOYMENTS.backed_up = entries_in
         DEPLOYMENTS.digest = digest_of
         DEPLOYMENTS.volumes = lambda did: volume_names(settings.DMS_HOME.root, did)

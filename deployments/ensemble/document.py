@@ -64,6 +64,7 @@ def allocation_document(spec: model.AllocationSpec) -> dict[str, Any]:
         "group": spec.group,
         "update": _update_document(spec.update) if spec.update else None,
         "rollback": _update_document(spec.rollback) if spec.rollback else None,
+        "backup": _backup_document(spec.backup) if spec.backup else None,
         "revision": spec.revision,
     }
     required = ("type", "executor", "resources", "execution", "dns_name", "failure_recovery")
@@ -176,6 +177,11 @@ def _update_document(spec: model.UpdateSpec) -> dict[str, Any]:
     return always | _set(optional | {"max_failure_ratio": spec.max_failure_ratio})
 
 
+def _backup_document(spec: model.BackupSpec) -> dict[str, Any]:
+    optional = {"command": list(spec.command), "timeout": spec.timeout_ns, "leave_out": list(spec.leave_out)}
+    return {"pause": spec.pause} | _set(optional)
+
+
 def ensemble_of(document: Mapping[str, Any]) -> model.Ensemble:
     """Return the ensemble of a V1 document (with or without the `V1` around it). Raise ValueError for another one."""
     body = document.get("V1", document)
@@ -235,6 +241,7 @@ def allocation_of(name: str, body: Mapping[str, Any]) -> model.AllocationSpec:
         group=body.get("group", False),
         update=_update_of(body.get("update")),
         rollback=_update_of(body.get("rollback")),
+        backup=_backup_of(body.get("backup")),
         revision=body.get("revision", ""),
     )
 
@@ -279,6 +286,17 @@ def _update_of(body: Mapping[str, Any] | None) -> model.UpdateSpec | None:
         monitor_ns=body.get("monitor", 0),
         failure_action=body["failure_action"],
         max_failure_ratio=body.get("max_failure_ratio", 0.0),
+    )
+
+
+def _backup_of(body: Mapping[str, Any] | None) -> model.BackupSpec | None:
+    if not body:
+        return None
+    return model.BackupSpec(
+        tuple(body.get("command", ())),
+        body.get("timeout", 0),
+        body["pause"],
+        tuple(body.get("leave_out", ())),
     )
 
 

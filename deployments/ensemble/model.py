@@ -138,6 +138,16 @@ class RestartSpec:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupSpec:
+    """The command and the pause of an allocation for the backups of its volumes. `leave_out` has mount points."""
+
+    command: tuple[str, ...] = ()
+    timeout_ns: int = 0
+    pause: bool = False
+    leave_out: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class UpdateSpec:
     """How the instances of a service are replaced. The members are those of Compose's `update_config`.
 
@@ -240,6 +250,7 @@ class AllocationSpec:
     group: bool = False
     update: UpdateSpec | None = None
     rollback: UpdateSpec | None = None
+    backup: BackupSpec | None = None
     revision: str = ""
 
     def with_params(self, params: Mapping[str, Any]) -> AllocationSpec:

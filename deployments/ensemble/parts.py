@@ -28,7 +28,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
     """Return the ensemble with only these ensemble nodes and what belongs to them.
 
     Pins, locations, standbys and edges are left out: they concern the placement, which is over. So are dependencies
-    between ensemble nodes, for which the orchestrator waits.
+    between ensemble nodes, for which the orchestrator waits, and `backup`, which the orchestrator carries out.
     """
     nodes = {
         name: replace(
@@ -42,7 +42,9 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
         if name in names
     }
     kept = {item for spec in nodes.values() for item in spec.allocations}
-    allocations = {name: spec for name, spec in ensemble.allocations.items() if name in kept}
+    allocations = {
+        name: replace(spec, backup=None) for name, spec in ensemble.allocations.items() if name in kept
+    }
     for name, others in far_dependencies(ensemble).items():
         if name in kept:
             allocations[name] = allocations[name].with_dependencies(dict.fromkeys(others, ()))

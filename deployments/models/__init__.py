@@ -22,7 +22,7 @@ from deployments.models.remote import Job, Part, Share
 from deployments.models.secret import AllocationSecrets, Secret
 from deployments.models.sharing import Sharing
 from deployments.models.subnet import Router, Subnet
-from deployments.models.transfer import Transfer
+from deployments.models.transfer import Transfer, VolumeBackup
 from deployments.models.usage import UsageHour
 from deployments.models.version import Update, Version
 from deployments.models.vm import VmImage
@@ -62,6 +62,7 @@ __all__ = [
     "Subnet",
     "SubnetClient",
     "Transfer",
+    "VolumeBackup",
     "Update",
     "UsageHour",
     "Version",

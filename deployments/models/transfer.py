@@ -1,4 +1,4 @@
-"""The model of the copying of a volume."""
+"""The models of the copying of a volume, and of the wishes for its backups."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ class Transfer(models.Model):
 
     The engine says when the transfer of an update finishes. Any other finishes once nothing writes to its source, and
     is caught up again if something begins to.
+
+    A restore is a transfer from a `snapshot`, and has no `source`.
     """
 
     key = models.UUIDField(default=uuid.uuid4, editable=False, help_text="The target knows it by this.")
@@ -29,6 +31,15 @@ class Transfer(models.Model):
         related_name="transfers",
         help_text="Empty once it is deleted.",
     )
+    snapshot = models.CharField(
+        max_length=64,
+        blank=True,
+        default="",
+        db_default="",
+        help_text="restic's id of the backup that it restores.",
+    )
+    path = models.TextField(blank=True, help_text="The one file that it restores; empty: all.")
+    new_path = models.TextField(blank=True, help_text="The path that this file gets.")
     target = models.ForeignKey("node.Node", on_delete=models.CASCADE, related_name="transfers")
     name = models.CharField(max_length=128, help_text="The name of the copy.")
     replace = models.BooleanField(default=False, help_text="A volume of that name there becomes the copy.")
@@ -63,3 +74,22 @@ class Transfer(models.Model):
 
     def __str__(self) -> str:
         return f"copy {self.name} on {self.target.name}"
+
+
+class VolumeBackup(models.Model):
+    """The wishes for the backups of a volume, and the end of the last one. Its snapshots have their own rows."""
+
+    volume = models.OneToOneField("node.Volume", on_delete=models.CASCADE, related_name="backup")
+    left_out = models.BooleanField(default=False, help_text="The backups of the site leave it out.")
+    asked_at = models.DateTimeField(
+        null=True, blank=True, db_index=True, help_text="Somebody waits for a backup that begins after this."
+    )
+    reason = models.CharField(max_length=16, blank=True, help_text="Why they have asked.")
+    ended_at = models.DateTimeField(null=True, blank=True, help_text="The end of its last backup.")
+    fault = models.TextField(blank=True, help_text="Why that one has failed.")
+
+    class Meta:
+        ordering = ["pk"]
+
+    def __str__(self) -> str:
+        return f"backups of {self.volume}"

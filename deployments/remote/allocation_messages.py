@@ -8,7 +8,7 @@ lines.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Any
+from typing import Any, Literal
 
 from pydantic import Field, field_validator
 
@@ -16,6 +16,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.exec.messages import ExecOptions
 from deployments.logs.cursor import Cursor
 from deployments.logs.query import PREVIOUS, LogQuery
+from deployments.rules.browsing import Act, Pausing
 from node.actors.rules.message import Message
 
 
@@ -138,3 +139,6 @@ class RemoteExecRequest(ExecOptions):
 
     epoch: int = Field(alias="Epoch", ge=0, lt=2**31)
     alloc_name: str = Field(alias="AllocName", max_length=600)
+    files: Literal[Act, Pausing] = Field(  # type: ignore[assignment]
+        "", alias="Files", description="Run nothing: work on files, or pause it for a backup of its volumes."
+    )

@@ -18,8 +18,16 @@ ACTS: Final = frozenset(get_args(FileWork))
 CopyWork = Literal["send", "receive"]
 COPYING: Final = frozenset(get_args(CopyWork))
 SEED: Final = "/seed"
+# The work that keeps the files of an allocation as they are, until its input ends.
+Pausing = Literal["pause"]
+PAUSE: Final = "pause"
 CHANGING: Final = frozenset({"unpack", "delete", "folder"})
-WORDS: Final = {"unpack": "upload to", "pack": "download", "folder": "new folder"}
+WORDS: Final = {
+    "unpack": "upload to",
+    "pack": "download",
+    "folder": "new folder",
+    PAUSE: "pause for a backup of",
+}
 PATH_MAX: Final = 4_096
 ENTRIES_MAX: Final = 10_000
 # A page shows this much of a table, and of any text.

@@ -28,7 +28,9 @@ from deployments.ensemble.secrets import LOGIN, VARIABLES
 
 ONE_WRITER: Final = "only one instance may write to its volume"
 # The members of an allocation that a new version changes without replacing its instance.
-IN_PLACE: Final = frozenset({"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback"})
+IN_PLACE: Final = frozenset(
+    {"depends_on", "wait_for", "ready_when", "copy_of", "update", "rollback", "backup"}
+)
 # The lists of an execution whose order means nothing.
 UNORDERED: Final = ("cap_add", "cap_drop", "network_aliases", "tmpfs", EXPOSE, UNNAMED)
 

@@ -23,7 +23,16 @@ class TransferSerializer(serializers.ModelSerializer[Transfer]):
         model = Transfer
         fields = (
             *("id", "owner", "source", "target", "name", "copy", "replace", "moves", "state", "reason"),
-            *("left_out", "total_bytes", "sent_bytes", "final_bytes", "created_at", "changed_at"),
+            *(
+                "left_out",
+                "total_bytes",
+                "sent_bytes",
+                "final_bytes",
+                "created_at",
+                "changed_at",
+                "snapshot",
+                "new_path",
+            ),
         )
 
 

@@ -27,7 +27,7 @@ def volume_copy(call: Call, request: VolumeCopyRequest) -> CopyItem:
     row = volume_meant(call, request)
     demand_on_volume(call.invoker, row, call.path)
     target = machine_named(request.to) if request.to else row.node
-    return _item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
+    return copy_item(transfer_open(row, target, replace=request.replace, name=request.new_name or ""))
 
 
 @behavior("/dms/node/volume/copy/list", request=CopyListRequest, response=CopyListResponse)
@@ -37,7 +37,7 @@ def copy_list(call: Call, request: CopyListRequest) -> CopyListResponse:
     if request.id and not (rows := rows.filter(pk=request.id)):
         raise not_found("copy", request.id)
     page = rows[request.offset : request.offset + request.limit]
-    return CopyListResponse(copies=[_item(row) for row in page], total=rows.count())
+    return CopyListResponse(copies=[copy_item(row) for row in page], total=rows.count())
 
 
 @behavior("/dms/node/volume/copy/cancel", request=CopyCancelRequest, response=CopyItem, changes=True)
@@ -52,10 +52,11 @@ def copy_cancel(call: Call, request: CopyCancelRequest) -> CopyItem:
     if not transfer_end(row, TransferState.CANCELLED) and row.state == TransferState.DONE:
         hint = f"{DMS} volume delete {row.name} --node {row.target.peer_id} deletes it"
         raise Refusal("ended", f"copy {row.pk} has finished", status=409, hint=hint)
-    return _item(row)
+    return copy_item(row)
 
 
-def _item(row: Transfer) -> CopyItem:
+def copy_item(row: Transfer) -> CopyItem:
+    """Return a transfer as a response has it."""
     source = row.source if row.source and not row.source.delete_wanted else None
     return CopyItem(
         id=row.pk,
@@ -65,6 +66,8 @@ def _item(row: Transfer) -> CopyItem:
         node=row.target.name,
         peer=row.target.peer_id,
         moves=row.moves,
+        restores=bool(row.snapshot),
+        path=row.new_path,
         state=TransferState(row.state),
         reason=row.reason,
         left_out=row.left_out,

@@ -35,6 +35,8 @@ class CopyItem(Message):
     node: str = Field(alias="Node")
     peer: str = Field(alias="Peer", description="Peer id of that node, for `peer` in an ensemble.")
     moves: bool = Field(alias="Moves", description="It belongs to the move of a deployment.")
+    restores: bool = Field(False, alias="Restores", description="Its source is a backup.")
+    path: str = Field("", alias="File", description="The path of the one file that it restores.")
     state: TransferState = Field(alias="State")
     reason: str = Field(alias="Reason", description="Why it waits, or has failed.")
     left_out: str = Field(alias="LeftOut", description="The entries that the copy does not have.")

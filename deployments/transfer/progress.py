@@ -22,7 +22,13 @@ from deployments.transfer.incoming import (
     incoming_whole,
     row_for,
 )
-from deployments.transfer.services import transfer_announce, transfer_end, transfer_finish, transfer_set
+from deployments.transfer.services import (
+    transfer_announce,
+    transfer_end,
+    transfer_finish,
+    transfer_set,
+    volume_at,
+)
 from deployments.volume.remote.messages import ReceiveRequest
 from deployments.volume.removal import volume_delete
 from deployments.volume.selectors import mounted_by, mounts_of
@@ -39,9 +45,23 @@ AGAIN_MAX_S: Final = 3_600.0
 
 def source_of(transfer: Transfer) -> Volume:
     """Return the source of a transfer. Raise Refusal if it is gone."""
+    if transfer.snapshot:
+        return _restored(transfer)
     if transfer.source is None or transfer.source.delete_wanted or transfer.source.missing_at:
         raise Refusal("gone", "the files of the source are gone", status=409)
     return transfer.source
+
+
+def _restored(transfer: Transfer) -> Volume:
+    """Return what stands for the source of a restore: the volume that it replaces, or an unsaved one.
+
+    Raise Refusal if that volume has been used since the restore was asked for, because nobody meant to lose that work.
+    """
+    there = volume_at(transfer.target, transfer.owner, transfer.name) or Volume(name=transfer.name)
+    if there.mounted_at and there.mounted_at > transfer.created_at and not there.missing_at:
+        raise Refusal("not_restored", f"a deployment has mounted {there.name} meanwhile", status=409)
+    there.used_bytes = transfer.total_bytes
+    return there
 
 
 def request_of(transfer: Transfer, source: Volume) -> ReceiveRequest:
@@ -63,7 +83,7 @@ def request_of(transfer: Transfer, source: Volume) -> ReceiveRequest:
     if source.deployment_name and transfer.name == source.name:
         asked.deployment_name, asked.allocation_name = source.deployment_name, source.allocation_name
         asked.destination = source.destination
-        asked.deployment_key = source.deployment_key if transfer.moves else ""
+        asked.deployment_key = source.deployment_key if transfer.moves or transfer.snapshot else ""
     return asked
 
 
@@ -179,6 +199,8 @@ def transfer_done(transfer: Transfer, asked: ReceiveRequest) -> None:
     with transaction.atomic():
         if not transfer_set(transfer, TransferState.DONE, was=(TransferState.FINISHING,)):
             return
+        # A restored volume keeps its deployments and its team.
+        before = volume_at(transfer.target, transfer.owner, transfer.name) if transfer.snapshot else None
         if transfer.target.site:
             Volume.objects.filter(copied_by=transfer).exclude(becomes="").delete()
             incoming_whole(copy := _final_there(transfer), asked, now)
@@ -187,6 +209,8 @@ def transfer_done(transfer: Transfer, asked: ReceiveRequest) -> None:
             copy = incoming_keep(transfer.target, transfer.owner, asked, now)
         if transfer.moves and transfer.source is not None:
             copy.mounted_at, copy.last_allocation = now, transfer.source.last_allocation
+        elif before is not None:
+            copy.mounted_at, copy.last_allocation = before.mounted_at, before.last_allocation
         copy.save()
         Transfer.objects.filter(pk=transfer.pk).update(copy=copy)
         freed.send(sender=None, node_id=host_node().pk)  # deployments may wait for this volume

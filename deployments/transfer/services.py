@@ -61,14 +61,20 @@ def demand_possible(volume: Volume, target: Node, *, replace: bool = False, name
     Another site checks its room when the copying begins.
     """
     name, owner = name or volume.name, volume.owner
-    if (why := _not_copied(volume)) or owner is None:
+    if (why := why_not_copied(volume)) or owner is None:
         text = f"the volume {volume.name} on {volume.node.name} cannot be copied: {why or 'it has no owner'}"
         raise Refusal("not_copied", text, status=409)
     if (target.pk, name) == (volume.node_id, volume.name):
         text = f"the volume {name} is on {target.name} already"
         raise Refusal("same_place", text, status=409, hint="name another node, or give the copy another name")
     for node in (volume.node, target):
-        _demand_able(node)
+        demand_able(node)
+    demand_target(target, owner, name, volume.used_bytes, replace=replace)
+    return owner
+
+
+def demand_target(target: Node, owner: Identity, name: str, size_bytes: int, *, replace: bool) -> None:
+    """Raise Refusal unless a node can get a volume of this name and size."""
     there = volume_at(target, owner, name)
     under_way = Transfer.objects.filter(state__in=TRANSFER_OPEN, owner=owner)
     busy = under_way.filter(target=target, name=name) | under_way.filter(source=there.pk if there else 0)
@@ -79,8 +85,7 @@ def demand_possible(volume: Volume, target: Node, *, replace: bool = False, name
     if not target.site:
         if not (replace and there):
             demand_welcome(target, owner, timezone.now())
-        demand_room(target, owner, volume.used_bytes)
-    return owner
+        demand_room(target, owner, size_bytes)
 
 
 def volume_at(node: Node, owner: Identity, name: str) -> Volume | None:
@@ -89,7 +94,8 @@ def volume_at(node: Node, owner: Identity, name: str) -> Volume | None:
     return rows.select_related("node").first()
 
 
-def _not_copied(volume: Volume) -> str:
+def why_not_copied(volume: Volume) -> str:
+    """Return why no copy of a volume can be made; empty if its row has no reason."""
     reasons = (
         (volume.delete_wanted, "it is deleted"),
         (volume.missing_at, "its files are gone"),
@@ -102,7 +108,8 @@ def _not_copied(volume: Volume) -> str:
     return next((why for holds, why in reasons if holds), "")
 
 
-def _demand_able(node: Node) -> None:
+def demand_able(node: Node) -> None:
+    """Raise Refusal unless volumes can travel to and from a node."""
     if not node.site:
         return
     peer = Peer.objects.filter(did=node.site).first()

@@ -176,6 +176,8 @@ def _allocation(service: Service, names: dict[str, str], aliases: list[str]) -> 
         found["healthcheck"] = service.health or {"type": IMAGE, "on_unhealthy": KEEP}
     if service.volumes:
         found["volume"] = service.volumes
+    if service.place.backup:
+        found["backup"] = dict(service.place.backup)
     found |= service.updates
     return found | (service.restarts.of_task() if service.task else service.restarts.of_service())
 

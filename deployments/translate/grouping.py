@@ -12,6 +12,7 @@ from deployments.ensemble.model import EGRESS, NO_EGRESS, SHARED_NETWORK
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
 from deployments.ensemble.text.tree import Mapping as Map
+from deployments.ensemble.text.tree import Scalar
 from deployments.formats.entries import PATH_MAX
 from deployments.translate.naming import Names
 from deployments.translate.notes import OWN, Notes, Part
@@ -22,7 +23,7 @@ from deployments.translate.storage.rows import read_row
 
 NODE: Final = "node1"
 SAME_NODE: Final = f"give both the same `{OWN}: {{node: NAME}}`, or none"
-_OF_SERVICE: Final = frozenset({"node", "peer", "location", "spread", "group"})
+_OF_SERVICE: Final = frozenset({"node", "peer", "location", "spread", "group", "backup"})
 _OF_LOCATION: Final = frozenset({"continent", "country", "city"})
 
 
@@ -34,6 +35,7 @@ class Place:
     wishes: Mapping[str, object] = field(default_factory=dict)
     spread: bool = False
     group: bool = False
+    backup: Mapping[str, object] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +76,7 @@ def read_place(service: Part) -> Place:
         own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), f"only the whole project has `{EGRESS}`", hint)
     wishes = {"peer": own.text("peer"), "location": _location(own)}
     given = {key: value for key, value in wishes.items() if value}
-    found = Place(name, given, _switch(own, "spread"), _switch(own, "group"))
+    found = Place(name, given, _switch(own, "spread"), _switch(own, "group"), _backup(own))
     own.rest(known=_OF_SERVICE)
     return found
 
@@ -84,6 +86,22 @@ def _switch(own: Part, key: str) -> bool:
     if not own.true(key) and text.lower() not in ("", "false", "no", "off", "0"):
         own.notes.refuse(own.at(key), own.mark(key), f"{text[:40]!r} is no switch", "write true or false")
     return own.true(key)
+
+
+def _backup(own: Part) -> dict[str, object]:
+    """Return the member `backup` of an allocation. A command that is one text runs in a shell."""
+    backup = own.part("backup")
+    if backup is None:
+        return {}
+    command = backup.texts("command")
+    found = {
+        "command": ["/bin/sh", "-c", *command] if isinstance(backup.take("command"), Scalar) else command,
+        "timeout": backup.text("timeout"),
+        "pause": _switch(backup, "pause"),
+        "leave_out": backup.texts("leave_out"),
+    }
+    backup.rest(known=frozenset(found))
+    return {key: value for key, value in found.items() if value}
 
 
 def _location(own: Part) -> dict[str, list[dict[str, str]]]:

@@ -81,6 +81,8 @@ def volume_detail(request: HttpRequest, pk: int) -> HttpResponse:
         and not listed
         and not (volume.missing_at or volume.incoming_at),
         "only_listed": listed,
+        "own": volume.owner_id == identity.pk or sees_all(identity),
+        "backup": volume.snapshots.first(),
         "people": _people(volume) if decides and volume.node.site else (),
     }
     return render(request, "deployments/volume.html", context)

@@ -66,7 +66,16 @@ RULES: Final = (
         "sandboxes, virtual machines, builds and the other state of running workloads",
         tuple(
             f"work/{name}"
-            for name in ("process", "vm", "allocations", "recorded", "built", "networks.json", "subnets")
+            for name in (
+                "process",
+                "vm",
+                "allocations",
+                "recorded",
+                "built",
+                "networks.json",
+                "subnets",
+                "paused",
+            )
         ),
     ),
     Rule("the keys of routers, which make new ones; connect computers again", ("work/routers",)),

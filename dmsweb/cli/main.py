@@ -171,7 +171,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "dmsweb.cli.node.queue:queue",
         "Show who waits in which order and why, or set weights.",
     ),
-    "volume": ("dmsweb.cli.deployment.volume:volume", "List, show or delete volumes."),
+    "volume": ("dmsweb.cli.files.volume_backups:volume", "List, copy, back up, restore or delete volumes."),
     "notice": ("dmsweb.cli.accounts.notice:notice", "List your notices; choose what reaches you, and where."),
     "secret": (
         "dmsweb.cli.rights.secret:secret",

@@ -15,6 +15,7 @@ allocations:
     volume:
       - {type: local, src: {{ volume }}, mount_destination: /data}
     healthcheck: {type: command, exec: [pg_isready, -U, postgres], interval: 10s}
+    backup: {command: [psql, -U, postgres, -c, CHECKPOINT], pause: true}
 nodes:
   here:
     allocations: [main]

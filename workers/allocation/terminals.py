@@ -23,6 +23,8 @@ from workers.browse.packer import name_of
 from workers.browse.room import room_in, room_of
 from workers.browse.source import in_folder, kept
 from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.docker.folders import ENGINE
+from workers.executors.docker.hooks.pausing import pauses_end
 from workers.executors.registry import executors
 from workers.files.held import Packing
 from workers.files.results import results_of
@@ -134,7 +136,7 @@ def executor_of(allocation: Allocation) -> tuple[Executor, str]:
 
 
 def clear_up() -> None:
-    """End the sessions whose process here has died, and delete the records of old ones. Safe to run twice."""
+    """End the sessions and pauses whose process here has died, and delete old records. Safe to run twice."""
     now = timezone.now()
     source = AllocationTerminals()
     for session in execs_lost(now, local_node().pk):
@@ -148,3 +150,4 @@ def clear_up() -> None:
             bytes_out=session.bytes_out,
         )
     execs_forget(now)
+    pauses_end(ENGINE, settings.DMS_HOME.root)

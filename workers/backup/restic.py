@@ -161,7 +161,7 @@ class Restic:
         self, command: str, *arguments: str, cwd: Path | None = None, unread: list[str] | None = None
     ) -> Iterator[dict[str, Any]]:
         with closing(self._output(command, "--json", *arguments, cwd=cwd, unread=unread)) as output:
-            yield from (json.loads(line) for line in _lines(output) if line.startswith(b"{"))
+            yield from (json.loads(line) for line in lines_of(output) if line.startswith(b"{"))
 
     def _output(
         self,
@@ -284,7 +284,8 @@ def _started(
             process.kill()
 
 
-def _lines(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def lines_of(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield the lines of an output, without their ends."""
     rest = b""
     for chunk in chunks:
         *whole, rest = (rest + chunk).split(b"\n")

@@ -158,7 +158,10 @@ def work(document: dict[str, Any], out: Output) -> None:
     elif act == "pack":
         out.say(*packed(tree, path, out.leave_out))
     elif act == "unpack":
-        out.say(unpacked(tree, path, sys.stdin.buffer, Rules(room=document.get("room")), out.leave_out))
+        user = (numbers[0], numbers[1]) if numbers[1:] and "root" in document else None  # of a restored file
+        out.say(
+            unpacked(tree, path, sys.stdin.buffer, Rules(room=document.get("room"), user=user), out.leave_out)
+        )
     elif act == "delete":
         out.say(delete(tree, path))
     elif act == "folder":

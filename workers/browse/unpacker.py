@@ -53,6 +53,8 @@ class Rules:
     # A folder of the archive takes the place of a link. Otherwise the link is a Fault.
     replaces_links: bool = False
     spares_disk: bool = False
+    # As root, files get this user and group.
+    user: tuple[int, int] | None = None
 
 
 class Header(tarfile.TarInfo):
@@ -219,8 +221,9 @@ class Unpacker:
                     status = os.lstat(arrival.name, dir_fd=arrival.folder)
                 except FileNotFoundError:
                     status = os.fstat(arrival.folder)
-                if (own.st_uid, own.st_gid) != (status.st_uid, status.st_gid):
-                    os.fchown(handle, status.st_uid, status.st_gid)
+                user = self._rules.user or (status.st_uid, status.st_gid)
+                if (own.st_uid, own.st_gid) != user:
+                    os.fchown(handle, *user)
             changed = _changed(info)
             os.fchmod(handle, info.mode & MODE_BITS)
             os.utime(handle, ns=(changed, changed))

@@ -15,6 +15,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from uuid import UUID
 
+from django.conf import settings
 from django.db import DatabaseError, close_old_connections
 from django.utils import timezone
 
@@ -27,6 +28,7 @@ from deployments.rules.states import HealthState
 from deployments.secret.rules.masking import Covers
 from deployments.secret.services import covers_on
 from workers.executors.base import Cause, Executor, ExecutorError, State
+from workers.executors.docker.hooks.pausing import paused_since
 from workers.health.checks import Answer, Asked, ask
 from workers.runtime.threads import Work, in_thread
 
@@ -160,7 +162,10 @@ class Runner:
             if self._watched.get(key) is not one:
                 return
             executor = self._executors[one.row.executor]
+            asked_at = time.time()
             answer = self._answer(one, executor)
+            if not answer.good and paused_since(settings.DMS_HOME.root, one.row.execution_id, asked_at):
+                answer = Answer(None, "not checked: it is paused for a backup")
             answer = replace(answer, text=one.covers.masked(answer.text))
             now = self._clock()
             before = one.health

@@ -47,6 +47,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "remote-logs": every("workers.tasks.streams.logs", NUMBERS.remote_logs_look_s, "network"),
     "remote-volumes": every("workers.tasks.volumes.known", NUMBERS.volume_remote_s, "network"),
     "unknown-volumes": every("workers.tasks.volumes.search", NUMBERS.volume_idle_s, "network"),
+    "volume-backups": every("workers.tasks.transfers.backups", NUMBERS.volume_remote_s, "network"),
     "transfers": every("workers.tasks.transfers.sweep", NUMBERS.transfer_retry_s, "network"),
     "notices": every("workers.notice.tasks.sweep", NUMBERS.notice_look_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),

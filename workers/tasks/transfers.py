@@ -1,4 +1,4 @@
-"""Tasks that copy volumes, on the queue `network`. Last passes have a lane of their own: services wait for them."""
+"""Tasks that copy and save volumes, on the queue `network`. Last passes have their own lane: services wait for them."""
 
 from __future__ import annotations
 
@@ -6,18 +6,24 @@ from celery import shared_task
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import Transfer
+from deployments.backup.services import SAVE
+from deployments.models import Transfer, VolumeBackup
 from deployments.rules.states import TransferState
 from deployments.transfer.progress import transfers_due
 from deployments.transfer.services import COPY, FINISH
 from node.wake import NETWORK
+from workers.backup.volumes.mirror import mirrors_trim
+from workers.backup.volumes.restoring import fetched_forget
+from workers.backup.volumes.saving import asked_save
 from workers.runtime.alone import alone
 from workers.runtime.pool import Lane, holder_in, send_once
 from workers.transfer.services import known_forget, transfer_work
 
 COPIES = Lane("copies", NUMBERS.transfers_at_once)
 LAST_PASSES = Lane("last passes", NUMBERS.transfers_at_once)
+SAVES = Lane("backups of volumes", 2)
 _work = alone(transfer_work)
+_save = alone(asked_save)
 
 
 @shared_task(name=COPY)
@@ -42,3 +48,21 @@ def sweep() -> None:
         task = FINISH if transfer.state == TransferState.FINISHING else COPY
         send_once(task, transfer.pk, queue=NETWORK)
     known_forget()
+
+
+@shared_task(name=SAVE)
+@SAVES(lambda owner_id: (owner_id,))
+def save(owner_id: int) -> None:
+    """Make the backups of one owner's volumes for which somebody has asked."""
+    _save(owner_id)
+
+
+@shared_task
+@alone
+def backups() -> None:
+    """Send the task of each backup that a killed worker has left, and free the disk of what backups need no more."""
+    asked = VolumeBackup.objects.filter(volume__delete_wanted=False).exclude(asked_at=None)
+    for owner_id in set(asked.values_list("volume__owner", flat=True)):
+        send_once(SAVE, owner_id, queue=NETWORK)
+    fetched_forget()
+    mirrors_trim()

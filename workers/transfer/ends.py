@@ -3,18 +3,24 @@
 from __future__ import annotations
 
 import functools
+import logging
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final, NamedTuple, TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
 from deployments.outside import Terminal
+from node.workers.stopping import leave_if_stopping
 from workers.browse.tree import CHUNK_BYTES, Fault
+from workers.executors.base import ExecutorError
 from workers.transfer.frames import ALIVE, Frame, frame, frame_from
 
+logger = logging.getLogger(__name__)
 T = TypeVar("T")
+LOOK_S: Final = 0.5
 # A further node ends its program if nobody reads from it for some seconds.
 NUDGE_S: Final = 3.0
 SAID_MAX: Final = 300
@@ -66,7 +72,7 @@ class End:
         try:
             if "error" in document:
                 code, detail = _adapter(tuple[str, str]).validate_python(document["error"])
-                raise Fault(code, f"on {self.name}: {_plain(detail)}")
+                raise Fault(code, f"on {self.name}: {plain(detail)}")
             return _adapter(kind).validate_python(document["is"]), body
         except (ValidationError, LookupError, TypeError):
             raise self.malformed("has another form") from None
@@ -104,7 +110,7 @@ class End:
     def _read(self, size: int) -> bytes:
         while len(self._buffer) < size:
             if (piece := self._terminal.read()) is None:
-                last = _plain(self._stderr.decode(errors="replace").strip().rpartition("\n")[2])
+                last = plain(self._stderr.decode(errors="replace").strip().rpartition("\n")[2])
                 raise Fault("lost", f"the connection to {self.name} was lost" + (f": {last}" if last else ""))
             if piece[0] == "stdout":
                 self._buffer += piece[1]
@@ -117,6 +123,50 @@ class End:
         return data
 
 
-def _plain(text: str) -> str:
+class Ends:
+    """The open ends of one thread. While it waits for one, `look` keeps the others open, and calls `check`."""
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        self._check, self._looked = check, 0.0
+        self._open: list[End] = []
+
+    @contextmanager
+    def opened(self, *starts: tuple[str, Callable[[], Terminal]]) -> Iterator[list[End]]:
+        """Start programs, each with the name of its node, and yield them once they run."""
+        with ExitStack() as stack:
+            ends = []
+            for name, start in starts:
+                terminal = start()
+                stack.callback(terminal_close, terminal)
+                ends.append(End(terminal, name, self.look))
+                self._open.append(ends[-1])
+                stack.callback(self._open.pop)
+            for end in ends:
+                end.greet()
+            yield ends
+            for end in ends:
+                end.close_input()
+            for end in ends:
+                end.await_end()
+
+    def look(self) -> None:
+        """Do what a long wait must not neglect."""
+        leave_if_stopping()
+        if time.monotonic() - self._looked > LOOK_S:
+            self._looked = time.monotonic()
+            self._check()
+            for end in self._open:
+                end.nudge()
+
+
+def terminal_close(terminal: Terminal) -> None:
+    """Close a terminal, also if its engine does not answer."""
+    try:
+        terminal.close()
+    except ExecutorError as error:
+        logger.warning("ending the work on a volume: %s", error.detail)
+
+
+def plain(text: str) -> str:
     """Return the words of another site so that they cannot steer a terminal."""
     return "".join(char if char.isprintable() else "?" for char in text[:SAID_MAX])

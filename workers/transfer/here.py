@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -27,19 +28,26 @@ MODULES: Final = (
 
 
 def end_in(volume: Volume, command: Command) -> Terminal:
-    """Send or receive a volume. A site that is not root needs the engine, because its files belong to anybody."""
-    home, text = settings.DMS_HOME.root, program_text(MODULES)
-    folder = folder_of(home, volume.folder, volume.name)
+    """Send or receive a volume."""
+    folder = folder_of(settings.DMS_HOME.root, volume.folder, volume.name)
     seed = seed_of(folder)
     if command.argv == (SEED,):
-        return Files(request(command, record=str(seed)), ("-c", text))
+        return Files(request(command, record=str(seed)), ("-c", program_text(MODULES)))
     told: dict[str, object] = {"seed": _digest(seed)}
     folders = {"root": folder}
-    if receives := command.files == "receive":
+    if command.files == "receive":
         told |= {"room": room_of(volume, made(folder).parent), "counted": volume.used_bytes}
         if volume.becomes and (base := folder.with_name(volume.becomes)).is_dir():
             folders["base"] = base
-    if os.geteuid() == 0 or not ENGINE.availability().available:
+    return program_on(folders, command, told)
+
+
+def program_on(
+    folders: Mapping[str, Path], command: Command, told: Mapping[str, object], *, as_root: bool = True
+) -> Terminal:
+    """Start the program on its `root` and `base`. For files of other users, a site without root needs the engine."""
+    text, receives = program_text(MODULES), command.files == "receive"
+    if not as_root or os.geteuid() == 0 or not ENGINE.availability().available:
         return Files(
             request(command, **told, **{name: str(path) for name, path in folders.items()}), ("-c", text)
         )

@@ -59,7 +59,10 @@ class Tally:
 
 
 class Pass:
-    """One pass. After each batch it calls `advanced` with the bytes of content that the batch has sent."""
+    """One pass. After each batch it calls `advanced` with the bytes of content that the batch has sent.
+
+    `turned` may give the entries of the source other owners and modes.
+    """
 
     def __init__(self, source: End, target: End, known: Known, advanced: Callable[[int], None]) -> None:
         self._source, self._target, self._known, self._advanced = source, target, known, advanced
@@ -69,9 +72,13 @@ class Pass:
         self._bytes = self._chars = 0
         self._changed: set[str] = set()
         self.tally = Tally()
+        self.turned: Callable[[Entry], Entry] = lambda entry: entry
 
-    def run(self, *, last: bool) -> Tally:
-        """Copy what differs. The `last` pass does not wait for the source's disk, because no other relies on it."""
+    def run(self, *, last: bool, flush: bool = True) -> Tally:
+        """Copy what differs. The `last` pass does not wait for the source's disk, because no other relies on it.
+
+        Without `flush`, it does not wait for the target's disk.
+        """
         self._source.send("begin", not last)
         self._target.ask(type(None), "begin", False)
         self._source.answer(type(None))
@@ -86,11 +93,12 @@ class Pass:
                 self._compare(here, there)
         self._apply()
         self._known.prune()
-        self._target.ask(type(None), "flush")
+        if flush:
+            self._target.ask(type(None), "flush")
         return self.tally
 
     def _wanted(self) -> Iterator[Entry]:
-        for entry in _listed(self._source):
+        for entry in map(self.turned, _listed(self._source)):
             if entry.kind == "other":
                 self.tally.left_out[LEFT_OUT["other"]] += 1
                 continue

@@ -242,8 +242,11 @@ class Record:
         self._path = path
 
     def recall(self, _: bytes) -> Frame:
-        """Return it."""
-        return None, self._path.read_bytes()
+        """Return it, or nothing if there is none that can travel."""
+        with suppress(FileNotFoundError):
+            if self._path.stat().st_size <= BYTES_MAX:
+                return None, self._path.read_bytes()
+        return None, b""
 
     def note(self, body: bytes) -> Frame:
         """Replace it, or delete it for an empty one."""

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,23 +13,23 @@ from redis import RedisError
 
 from capabilities.rules.refusal import Refusal
 from deployments.models import Transfer
-from deployments.outside import Command, Terminal, Unopened
+from deployments.outside import Command, Unopened
 from deployments.rules.browsing import SEED
 from deployments.rules.states import TRANSFER_OPEN, TransferState
 from deployments.transfer import progress
-from deployments.transfer.services import transfer_end
+from deployments.transfer.services import transfer_end, transfer_set
 from node.models import Volume
 from node.workers.stopping import leave_if_stopping
 from workers.allocation.terminals import AllocationTerminals
+from workers.backup.volumes.owners import as_noted
+from workers.backup.volumes.restoring import fetched_for, file_restore
 from workers.browse.tree import Fault
 from workers.executors.base import ExecutorError
 from workers.remote.volumes import kept_there, opened_there
-from workers.transfer.ends import End
+from workers.transfer.ends import LOOK_S, End, Ends
 from workers.transfer.known import Known
 from workers.transfer.passes import Pass, Tally, compared
 
-logger = logging.getLogger(__name__)
-LOOK_S: Final = 0.5
 # A pass that sends no more than this, or than this part of the volume, has caught up.
 LITTLE_BYTES: Final = 1 << 20
 LITTLE_PART: Final = 0.01
@@ -40,7 +39,7 @@ LAST_PASSES_MAX: Final = 3
 LASTING: Final = frozenset(
     (
         *("malformed", "too_deep", "no_room", "not_kept", "gone", "not_authorized", "unknown_behavior"),
-        *("volume_exists", "not_taken", "older_release", "not_copied"),
+        *("volume_exists", "not_taken", "older_release", "not_copied", "not_restored"),
     )
 )
 
@@ -59,7 +58,7 @@ def transfer_work(key: int) -> None:
             continue
         except (Fault, Refusal, Unopened) as fault:
             leave_if_stopping()
-            if fault.code in LASTING:
+            if fault.code in LASTING or (transfer.snapshot and fault.code == "volume_mounted"):
                 transfer_end(transfer, TransferState.FAILED, str(fault))
             else:
                 progress.transfer_waits(transfer, str(fault))
@@ -68,7 +67,19 @@ def transfer_work(key: int) -> None:
         return
 
 
+def _file_work(transfer: Transfer) -> None:
+    def advanced(sent_bytes: int) -> None:
+        _demand_unchanged(transfer)
+        progress.transfer_advanced(transfer, sent_bytes, 0, moved=True)
+
+    progress.transfer_passed(transfer, total_bytes=file_restore(transfer, advanced), left_out="")
+    transfer_set(transfer, TransferState.DONE)
+
+
 def _work(transfer: Transfer) -> None:
+    if transfer.path:
+        _file_work(transfer)
+        return
     source = progress.source_of(transfer)
     asked = progress.request_of(transfer, source)
     if not (transfer.target.site and opened_there(transfer, asked)):
@@ -76,10 +87,14 @@ def _work(transfer: Transfer) -> None:
             return
         with ExitStack() as stack:
             work = Work(transfer, source, copy, stack)
-            if transfer.state != TransferState.FINISHING:
+            if transfer.state != TransferState.FINISHING and not transfer.snapshot:
                 work.catch_up()
                 return
             if not work.finish():
+                return
+        if transfer.snapshot:  # nothing writes to a backup, so its first pass is its last
+            progress.source_of(transfer)
+            if not transfer_set(transfer, TransferState.FINISHING):
                 return
         if transfer.target.site:
             kept_there(transfer, asked)
@@ -92,8 +107,9 @@ class Work:
     def __init__(self, transfer: Transfer, source: Volume, copy: Volume, stack: ExitStack) -> None:
         self._transfer, self._volumes = transfer, (source, copy)
         self._last = transfer.state == TransferState.FINISHING
-        self._ends: list[End] = []
-        self._looked = self._stored = 0.0
+        self._ends = Ends(partial(_demand_unchanged, transfer))
+        self._fetched = fetched_for(transfer) if transfer.snapshot else None
+        self._stored = 0.0
         self._unstored = self._received = 0
         self._source, self._target = stack.enter_context(self._opened("/"))
         stack.callback(self._store)
@@ -102,28 +118,24 @@ class Work:
         if transfer.replace and not known.exists():
             self._target.ask(type(None), "clone")
         self._known = Known(known, hello[0].boot + hello[1].boot)
-        if hello[0].seed != hello[1].seed:
+        # A volume that is restored in place keeps its own record.
+        if (source.pk and not source.missing_at) if self._fetched else hello[0].seed != hello[1].seed:
             with self._opened(SEED) as (sender, receiver):
-                record = sender.ask(type(None), "recall")[1] if hello[0].seed else b""
+                record = sender.ask(type(None), "recall")[1]
                 receiver.ask(type(None), "note", body=record)
 
-    @contextmanager
-    def _opened(self, what: str) -> Iterator[list[End]]:
-        with ExitStack() as stack:
-            ends = []
-            for volume, act in zip(self._volumes, ("send", "receive"), strict=True):
-                terminal = AllocationTerminals().open_volume(volume.pk, Command(files=act, argv=(what,)))
-                stack.callback(_close, terminal)
-                ends.append(End(terminal, volume.node.name, self._look))
-                self._ends.append(ends[-1])
-                stack.callback(self._ends.pop)
-            for end in ends:
-                end.greet()
-            yield ends
-            for end in ends:
-                end.close_input()
-            for end in ends:
-                end.await_end()
+    def _opened(self, what: str) -> AbstractContextManager[list[End]]:
+        sender, receiver = (
+            partial(AllocationTerminals().open_volume, volume.pk, Command(files=act, argv=(what,)))
+            for volume, act in zip(self._volumes, ("send", "receive"), strict=True)
+        )
+        source, copy = self._volumes
+        first = (
+            ("the backup", self._fetched.sender)
+            if self._fetched and what != SEED
+            else (source.node.name, sender)
+        )
+        return self._ends.opened(first, (copy.node.name, receiver))
 
     def catch_up(self) -> None:
         """Run passes until little is left, or until they get no shorter."""
@@ -150,7 +162,10 @@ class Work:
         return False
 
     def _pass(self) -> Tally:
-        tally = Pass(self._source, self._target, self._known, self._advanced).run(last=self._last)
+        work = Pass(self._source, self._target, self._known, self._advanced)
+        if self._fetched:
+            work.turned = partial(as_noted, self._fetched.owners)
+        tally = work.run(last=self._last)
         self._store(advanced=True)
         left_out = ", ".join(f"{what} ({count})" for what, count in tally.left_out.items())
         progress.transfer_passed(self._transfer, total_bytes=tally.total_bytes, left_out=left_out)
@@ -169,21 +184,10 @@ class Work:
         )
         self._unstored, self._received, self._stored = 0, received, time.monotonic()
 
-    def _look(self) -> None:
-        leave_if_stopping()
-        if time.monotonic() - self._looked > LOOK_S:
-            self._looked = time.monotonic()
-            if not Transfer.objects.filter(pk=self._transfer.pk, state=self._transfer.state).exists():
-                raise Overtaken
-            for end in self._ends:
-                end.nudge()
 
-
-def _close(terminal: Terminal) -> None:
-    try:
-        terminal.close()
-    except ExecutorError as error:
-        logger.warning("ending the program of a transfer: %s", error.detail)
+def _demand_unchanged(transfer: Transfer) -> None:
+    if not Transfer.objects.filter(pk=transfer.pk, state=transfer.state).exists():
+        raise Overtaken
 
 
 def known_folder() -> Path:

@@ -28,7 +28,7 @@ _CONTENTS: Final = frozenset({"content", "base64", "dockerfile_inline", "scripts
 _PRIVATE: Final = re.compile(r"pass|pwd|secret|token|key|credential|auth|salt|private", re.IGNORECASE)
 _PRIVATE_OPTION: Final = re.compile(rf"(?:{_PRIVATE.pattern})[\w-]{{0,40}}['\"]?[=: ]", re.IGNORECASE)
 _TIMES: Final = re.compile(
-    r"max_runtime|(?:healthcheck|restart|update|rollback)\.(?!max$|port$|retries$|par|max_f).*"
+    r"max_runtime|backup\.timeout|(?:healthcheck|restart|update|rollback)\.(?!max$|port$|retries$|par|max_f).*"
 )
 
 
@@ -87,7 +87,9 @@ def _text(path: Path, value: Any) -> str:
     if isinstance(value, int) and _TIMES.fullmatch(".".join(path)):
         return span(value / 1e9)
     if isinstance(value, list) and all(isinstance(item, str) for item in value):
-        value = shlex.join(value) if path[-1] in ("cmd", "entrypoint", "exec") else ", ".join(value)
+        value = (
+            shlex.join(value) if path[-1] in ("cmd", "entrypoint", "exec", "command") else ", ".join(value)
+        )
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     if not names_a_secret and _PRIVATE_OPTION.search(text):
         return HIDDEN

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 
 from deployments.ensemble import fragments, limits
+from deployments.ensemble.members.backup import SCHEMA as BACKUP
+from deployments.ensemble.members.backup import read_backup
 from deployments.ensemble.members.execution import SCHEMA as EXECUTION
 from deployments.ensemble.members.execution import read_execution, runner_of
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields
@@ -91,6 +93,7 @@ MEMBERS: fragments.Schema = {
     "copy_of": fragments.text("the service of which it is one copy; replicas sets it", LABEL.pattern),
     "update": UPDATE,
     "rollback": ROLLBACK,
+    "backup": BACKUP,
     "revision": fragments.text("set by the site, whenever a version changes what it runs"),
 }
 SCHEMA = fragments.members(MEMBERS, "one workload", "type", "executor", "resources", "execution")
@@ -164,6 +167,7 @@ def read_allocation(
         copy_of=_copy_of(top),
         update=read_update(top, "update"),
         rollback=read_update(top, "rollback"),
+        backup=read_backup(top, executor),
         revision=top.text("revision"),
     )
     # The network of another allocation exists only once that runs.

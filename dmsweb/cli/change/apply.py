@@ -12,6 +12,7 @@ from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.deploy import submit
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.files.volume_backups import volumes_save
 
 
 @verb(
@@ -34,6 +35,11 @@ from dmsweb.cli.files.luggage import Luggage
 )
 @click.option("--pull", is_flag=True, help="Also replace the services whose tag has moved in its registry.")
 @click.option("--strict", is_flag=True, help="Refuse an ensemble that has warnings.")
+@click.option(
+    "--backup",
+    is_flag=True,
+    help="First back up the volumes that it writes to. If that fails, nothing changes.",
+)
 @own_machines_option
 @change_options
 def apply(
@@ -45,6 +51,7 @@ def apply(
     base: int | None,
     pull: bool,
     strict: bool,
+    backup: bool,
     own_machines: bool,
     how: How,
 ) -> None:
@@ -56,6 +63,8 @@ def apply(
     plan = session.call(f"{UPDATE}/plan", payload | {"Name": name})
     tell_plan(session, plan, how)
     if plan["ID"]:
+        if backup and plan["Changed"]:
+            volumes_save(session, plan["ID"])
         payload |= {"EnsembleID": plan["ID"]} | ({"BaseVersion": base} if base else {})
         carry_out(session, UPDATE, payload, plan, how)
         return

@@ -15,18 +15,20 @@ from dmsweb.cli.common.session import Session, about, verb, verbs
 from dmsweb.cli.deployment.waiting import rest
 
 volume = verbs(
-    "volume", help="List, show, copy or delete volumes. A named volume stays until somebody deletes it."
+    "volume",
+    help="List, show, copy, back up, restore or delete volumes. A named volume stays until somebody deletes it.",
 )
 
 
-def _size(bytes_: int) -> str:
+def size(bytes_: int) -> str:
+    """Return a size for people."""
     return f"{bytes_ / (1 << 20):,.1f} MiB"
 
 
 def _content(item: Mapping[str, Any]) -> str:
     if item.get("Missing"):
         return "files gone"
-    return "unknown" if item.get("Site") and not item.get("MeasuredAt") else _size(item["UsedBytes"])
+    return "unknown" if item.get("Site") and not item.get("MeasuredAt") else size(item["UsedBytes"])
 
 
 def _owner(item: Mapping[str, Any]) -> str:
@@ -68,7 +70,7 @@ def listing(session: Session, node: str) -> None:
             return
         out.table(table(["volume", "size", "node", "owner", "team", "mounted by", "id"], rows))
         count = answer["Total"]
-        out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {_size(answer['UsedBytes'])}")
+        out.line(f"{count} volume{'s use' if count != 1 else ' uses'} {size(answer['UsedBytes'])}")
 
     session.show(answer, people)
 
@@ -81,12 +83,12 @@ _NUMBER = click.option(
 )
 
 
-def _named(name: str, number: int | None, **more: str) -> dict[str, object]:
+def named(name: str, number: int | None, **more: str) -> dict[str, object]:
     """Return the members that choose a volume. Empty ones are left out, so that earlier releases accept the rest."""
     return {key: value for key, value in {"Name": name, "ID": number, **more}.items() if value}
 
 
-def _which(function: Callable[..., None]) -> Callable[..., None]:
+def which(function: Callable[..., None]) -> Callable[..., None]:
     """Add the argument and the options that choose one volume."""
     for option in (
         _NUMBER,
@@ -109,15 +111,15 @@ def _which(function: Callable[..., None]) -> Callable[..., None]:
 
 
 @verb("show", help="Show a volume: its size, last use, quota, and what mounts it.", group=volume)
-@_which
+@which
 def show(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     """Invoke /dms/node/volume/info."""
-    payload = _named(name, number, Owner=owner)
+    payload = named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/info", about(node, payload))
 
     def people(out: Output) -> None:
         quota = answer.get("QuotaBytes")
-        limit = "no limit" if quota is None else f"of {_size(quota)}"
+        limit = "no limit" if quota is None else f"of {size(quota)}"
         rows = [
             ("volume", answer["Name"]),
             ("node", answer["Node"]),
@@ -126,7 +128,7 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             ("size", _content(answer)),
             ("last use", moment(answer.get("MountedAt") or "-")),
             ("created", moment(answer["CreatedAt"])),
-            ("owner's disk quota", f"{_size(answer['QuotaUsedBytes'])}, {limit}".replace(", of", " of")),
+            ("owner's disk quota", f"{size(answer['QuotaUsedBytes'])}, {limit}".replace(", of", " of")),
         ]
         if unnamed := answer.get("Unnamed"):
             goes = f"goes with the last deployment called {unnamed['Deployment']}"
@@ -143,8 +145,8 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
             [
                 item["Allocation"][:8] + item["Allocation"][64:] + (" (waits)" if item.get("Waits") else ""),
                 item["Destination"] + (" (read-only)" if item["ReadOnly"] else ""),
-                _size(item["WrittenBytes"]),
-                _size(item["LimitBytes"]) if item["LimitBytes"] else "the node's offer",
+                size(item["WrittenBytes"]),
+                size(item["LimitBytes"]) if item["LimitBytes"] else "the node's offer",
             ]
             for item in answer["Mounts"]
         ]
@@ -158,12 +160,12 @@ def show(session: Session, name: str, node: str, owner: str, number: int | None)
     help="Delete a volume with all its files; refused while an allocation mounts it.",
     group=volume,
 )
-@_which
+@which
 def delete(session: Session, name: str, node: str, owner: str, number: int | None) -> None:
     """Invoke /dms/node/volume/delete."""
-    payload = _named(name, number, Owner=owner)
+    payload = named(name, number, Owner=owner)
     answer = session.call("/dms/node/volume/delete", about(node, payload))
-    text = f"{name} on {answer['Node']} is deleted; {_size(answer['UsedBytes'])} will be free in a moment"
+    text = f"{name} on {answer['Node']} is deleted; {size(answer['UsedBytes'])} will be free in a moment"
     session.show(answer, lambda out: out.line(text))
 
 
@@ -179,7 +181,7 @@ def delete(session: Session, name: str, node: str, owner: str, number: int | Non
 @_NUMBER
 def assign(session: Session, name: str, to: str, node: str, new_name: str, number: int | None) -> None:
     """Invoke /dms/node/volume/assign."""
-    answer = session.call("/dms/node/volume/assign", about(node, _named(name, number, To=to, As=new_name)))
+    answer = session.call("/dms/node/volume/assign", about(node, named(name, number, To=to, As=new_name)))
     text = f"{answer['Name']} on {answer['Node']} belongs to {answer['OwnerName']}"
     session.show(answer, lambda out: out.line(text))
 
@@ -189,7 +191,7 @@ def assign(session: Session, name: str, to: str, node: str, new_name: str, numbe
     help="Copy a volume to a node of any site, or under another name. The copy finishes once nothing writes to it.",
     group=volume,
 )
-@_which
+@which
 @click.option(
     "--to", default="", metavar="MACHINE", help="A node or another site; default: the volume's node."
 )
@@ -209,16 +211,16 @@ def copy(
     **new: str,
 ) -> None:
     """Invoke /dms/node/volume/copy, then read the progress with /dms/node/volume/copy/list."""
-    payload = _named(name, number, Owner=owner, To=new["to"], As=new["new_name"]) | {"Replace": replace}
+    payload = named(name, number, Owner=owner, To=new["to"], As=new["new_name"]) | {"Replace": replace}
     item = session.call("/dms/node/volume/copy", about(node, payload))
     if wait:
-        item = _copied(session, item)
+        item = copied(session, item)
 
     def people(out: Output) -> None:
         what = (
             f"{item['Source']} on {item['SourceNode']} is {'' if wait else 'being '}copied to {item['Name']}"
         )
-        more = f"{_size(item['SentBytes'])} sent" if wait else f"{DMS} volume copies shows copy {item['ID']}"
+        more = f"{size(item['SentBytes'])} sent" if wait else f"{DMS} volume copies shows copy {item['ID']}"
         out.line(f"{what} on {item['Node']}; {more}")
         if item["LeftOut"]:
             out.line(f"left out: {item['LeftOut']}")
@@ -232,12 +234,10 @@ def copy(
 
 
 def _progress(item: Mapping[str, Any]) -> str:
-    return (
-        f"{item['State'].replace('_', ' ')}, {_size(item['SentBytes'])} sent of {_size(item['TotalBytes'])}"
-    )
+    return f"{item['State'].replace('_', ' ')}, {size(item['SentBytes'])} sent of {size(item['TotalBytes'])}"
 
 
-def _copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
+def copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
     """Print the progress of a copy until it is whole, and return it. Raise Refusal if it ends otherwise."""
     told, began = "", time.monotonic()
     while item["State"] != "done":
@@ -255,7 +255,7 @@ def _copied(session: Session, item: dict[str, Any]) -> dict[str, Any]:
 
 @verb(
     "copies",
-    help="List the newest copies of volumes, also those of moves, with their progress.",
+    help="List the newest copies of volumes, also moves and restores, with their progress.",
     group=volume,
 )
 def copies(session: Session) -> None:
@@ -266,8 +266,14 @@ def copies(session: Session) -> None:
         rows = [
             [
                 str(item["ID"]),
-                f"{item['Source']} on {item['SourceNode']}" if item["Source"] else "(deleted)",
-                f"{item['Name']} on {item['Node']}" + (" (move)" if item["Moves"] else ""),
+                f"{item['Source']} on {item['SourceNode']}"
+                if item["Source"]
+                else "(a backup)"
+                if item.get("Restores")
+                else "(deleted)",
+                (f"{item['File']} in " if item.get("File") else "")
+                + f"{item['Name']} on {item['Node']}"
+                + (" (move)" if item["Moves"] else ""),
                 _progress(item),
                 item["Reason"] or (item["LeftOut"] and f"left out: {item['LeftOut']}"),
             ]

@@ -113,6 +113,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_QUEUE_WAIT_S", "the usual time for which a deployment may wait in the [queue](queue.md)"),
         V("DMS_QUEUE_PATIENCE_S", "After this wait, only short work may pass a queued deployment."),
         V("DMS_GPU_IDLE_S", "The holder of an idle [GPU](machine.md#gpus) gets a notice after this time."),
+        V("DMS_BACKUP_PAUSE_S", "the longest [pause](volume-backups.md#databases) of a service for a backup"),
         V("DMS_EXEC_IDLE_S", "An idle [terminal](terminal.md) ends after this time."),
     ],
     "Sizes": [

@@ -83,7 +83,9 @@ A: /dms/ensemble/{id}/allocation/stats /dms/ensemble/{id}/report /dms/ensemble/{
 A: /dms/deployment/volume/delete /dms/deployment/volume/files /dms/deployment/volume/list
 A: /dms/deployment/volume/keep /dms/deployment/volume/receive
 D: /dms/node/volume/assign /dms/node/volume/copy /dms/node/volume/copy/cancel
-V: /dms/node/volume/copy/list
+V: /dms/node/volume/copy/list /dms/node/volume/info/backup /dms/node/volume/list/backups
+D: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backup/deployment
+D: /dms/node/volume/restore /dms/node/volume/restore/files
 A: /dms/allowance/give /dms/allowance/withdraw /dms/firewall/accept /dms/firewall/set
 V: /dms/firewall/status
 V: /dms/allowance/list /dms/cap/check /dms/cap/inspect /dms/cap/waive
@@ -186,6 +188,9 @@ TEAM_D: deployments/<str:pk>/terminal/<str:allocation>/ deployments/<str:pk>/fil
 TEAM_D: api/v1/allocations/(?P<pk>[/]+)/files/ api/v1/allocations/(?P<pk>[/]+)/files/content/
 TEAM_D: PUT:api/v1/allocations/(?P<pk>[/]+)/files/ POST:api/v1/allocations/(?P<pk>[/]+)/files/
 TEAM_D: DELETE:api/v1/allocations/(?P<pk>[/]+)/files/ POST:deployments/<str:pk>/files/<str:allocation>/
+V: volumes/backups/ volumes/<int:pk>/backups/ POST:volumes/<int:pk>/backups/ask/
+D: volumes/backups/<int:number>/
+V: POST:volumes/backups/<int:number>/restore/
 D: volumes/<int:pk>/files/ POST:volumes/<int:pk>/files/
 D: api/v1/volumes/(?P<pk>[/.]+)/files/ api/v1/volumes/(?P<pk>[/.]+)/files/content/
 D: PUT:api/v1/volumes/(?P<pk>[/.]+)/files/ POST:api/v1/volumes/(?P<pk>[/.]+)/files/
@@ -303,6 +308,10 @@ MANAGE: POST:api/v1/allocations/(?P<pk>[/]+)/stop/ POST:api/v1/allocations/(?P<p
 OWNER: /dms/node/volume/copy /dms/node/volume/copy/cancel /dms/node/volume/copy/list api/v1/transfers/
 OWNER: api/v1/transfers/(?P<pk>[/.]+)/ POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/
 OWNER: POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
+OWNER: /dms/node/volume/backup /dms/node/volume/backup/choose /dms/node/volume/backup/deployment
+UNRELATED: /dms/node/volume/list/backups
+OWNER: /dms/node/volume/info/backup volumes/<int:pk>/backups/
+OWNER: POST:volumes/<int:pk>/backups/ask/
 TEAM_MANAGE: DELETE:api/v1/volumes/(?P<pk>[/.]+)/
 OWNER: PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/
 TEAM_SEE: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list api/v1/images/

@@ -23,6 +23,7 @@ from deployments.ensemble.model import AllocationType
 from deployments.logs.query import LogQuery
 from deployments.logs.text import Piece
 from deployments.outside import Command, Terminal
+from deployments.rules.browsing import PAUSE
 from deployments.secret.rules.masking import Covers
 from deployments.subnet.rules.wire import Report
 from node.firewall.rules.egress import Egress
@@ -49,6 +50,7 @@ from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.external_containers import ExternalContainers
 from workers.executors.docker.feeding import Console, Input
 from workers.executors.docker.firewall.firewall import Firewall
+from workers.executors.docker.hooks.pausing import Pause
 from workers.executors.docker.hooks.rules import request_for
 from workers.executors.docker.hooks.running import HookFailed, Hooks, Watch
 from workers.executors.docker.images import pull
@@ -463,6 +465,8 @@ class DockerExecutor(Defaults):
         document = self._document(execution_id)
         if document is None or not (document.get("State") or {}).get("Running"):
             raise ExecutorError(Cause.GONE, "the container does not run")
+        if command.files == PAUSE:
+            return Pause(self._engine, str(document["Id"]), self._home, execution_id)
         if command.files:
             return browse.inside(self._engine, document, command)
         if command.attach and command.tty:

@@ -57,6 +57,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     **_each(Page("New deployment", "deployment-new"), "deploy", "plan", "validate"),
     **_each(Page("Deployments", "deployments"), "get deployments", "get allocations", "prune"),
     **_each(Page("Volumes", "volumes"), "volume"),
+    **_each(Page("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
     **_each(Page("Images", "images"), "image", "vm image"),
     **_each(Page("Secrets", "secrets"), "secret", "registry"),
     **_each(Page("Machines", "nodes"), "get nodes", "onboard", "drain", "allow", "invite --worker"),

@@ -1,0 +1,229 @@
+"""Volumes of one real disk are saved by restic and come back: what is kept, what refuses, and what is left."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from django.utils import timezone
+
+from deployments.backup.selectors import volumes_passed_over, volumes_to_save
+from deployments.engine.advance import deployment_advance
+from deployments.models import Allocation, Transfer, VolumeBackup
+from deployments.quota.services import quota_set
+from node.backup.models import Snapshot
+from node.models import Volume
+from tests.support import trees
+from tests.support.backups import set_up_repository
+from tests.support.require import require
+from tests.support.trees import MIB, described
+from tests.unit.deployments import world
+from tests.unit.deployments.transfer.test_copying import Place, refused
+from tests.unit.deployments.transfer.test_copying import place as place  # noqa: PLC0414 - a fixture
+from workers.backup.access import backup_folder, site_restic
+from workers.backup.volumes import owners, saving
+from workers.backup.volumes.mirror import mirrors_trim
+from workers.backup.volumes.restoring import fetched_forget, snapshot_restore
+from workers.backup.volumes.saving import asked_save, volumes_save
+from workers.backup.volumes.straight import has_views, view_of
+
+
+@pytest.fixture
+def site(place: Place, tmp_path: Path) -> Iterator[Place]:
+    require("restic")
+    shutil.rmtree(backup_folder(), ignore_errors=True)
+    set_up_repository(tmp_path / "repository")
+    yield place
+    shutil.rmtree(backup_folder(), ignore_errors=True)
+
+
+def filled(folder: Path) -> None:
+    trees.filled(folder)
+    (folder / "nowhere").unlink()  # restic 0.14 stores the target of a link as UTF-8
+
+
+def saved(site: Place, name: str) -> int:
+    assert site.ask("backup", Name=name)["Saving"]
+    asked_save(site.alice.pk)
+    state = site.ask("info/backup", Name=name)
+    assert (state["Saving"], state["Fault"]) == (False, "")
+    return int(state["Newest"])
+
+
+def restored(site: Place, number: int, **asked: Any) -> tuple[str, str]:
+    transfer = site.worked(site.ask("restore", Backup=number, **asked)["ID"])
+    return transfer.state, transfer.reason
+
+
+def noted(site: Place, name: str) -> int:
+    """Return the number of a backup of which only the row exists."""
+    volume = site.volume(name)
+    place = {"volume": volume, "node": site.node, "owner": site.alice, "folder": volume.folder, "name": name}
+    return Snapshot.objects.create(restic_id="0" * 64, root=name, size_bytes=20 * MIB, **place).pk
+
+
+@pytest.mark.parametrize("root", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
+    site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
+    used = site.volume("data").mounted_at
+    filled(site.folder("data"))
+    before, number = described(site.folder("data")), saved(site, "data")
+    (site.folder("data") / "notes").write_text("spoilt")
+    (site.folder("data") / "later").touch()
+    assert restored(site, number, Replace=True) == ("done", "")
+    assert described(site.folder("data")) == before
+    assert (site.names(), Volume.objects.get(name="data").mounted_at) == (["data"], used)
+    fetched_forget()
+    assert not list(backup_folder("restores").iterdir())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
+def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
+    site: Place, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setattr(owners, "is_root", lambda: saves and os.geteuid() == 0)
+    site.volume("data")
+    filled(folder := site.folder("data"))
+    (folder / os.fsdecode(b"\xff\xfe")).unlink()  # restic lists no owner for such a name
+    snapshot = Snapshot.objects.get(pk=saved(site, "data"))
+    monkeypatch.setattr(owners, "is_root", lambda: restores and os.geteuid() == 0)
+    (tmp_path / "new").mkdir()
+    snapshot_restore(site_restic(), snapshot, tmp_path / "new" / "data")
+    expected = described(folder)
+    assert described(tmp_path / "new" / "data") == expected
+    assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
+
+
+@pytest.mark.long
+def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
+    site: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saving, "has_views", lambda: False)
+    monkeypatch.setattr("workers.backup.volumes.mirror.FREE_PART", 0)
+    site.volume("data", "precious")
+    number = saved(site, "data")
+    assert list(backup_folder("mirrors").iterdir())
+    site.ask("delete", Name="data")
+    mirrors_trim()
+    assert not list(backup_folder("mirrors").iterdir())
+    assert [one["ID"] for one in site.ask("list/backups", Name="data")["Backups"]] == [number]
+    assert restored(site, number, As="other") == ("done", "")
+    assert restored(site, number) == ("done", "")
+    assert [(site.folder(name) / "notes").read_text() for name in site.names()] == ["precious"] * 2
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("root", [True, False])
+def test_one_file_comes_back_with_its_owner_and_replaces_nothing_unasked(
+    site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(owners, "is_root", lambda: root and os.geteuid() == 0)
+    site.volume("data")
+    filled(folder := site.folder("data"))
+    (file := folder / "deep" / "a [b]*").parent.mkdir()
+    file.write_bytes(b"x" * (MIB + 1))
+    file.chmod(0o640)
+    if os.geteuid() == 0:
+        os.chown(file, 123, 456)
+    before, number = described(folder)["deep/a [b]*"], saved(site, "data")
+    listed = site.ask("restore/files", Backup=number, Path="deep/../deep/")
+    assert [(one["Path"], one["SizeBytes"]) for one in listed["Files"]] == [("/deep/a [b]*", MIB + 1)]
+    assert site.ask("restore/files", Backup=number, Limit=1)["Files"][0]["Path"] == "/db"
+    refused("not_found", site, "restore/files", Backup=number, Path="/../owners")
+    file.write_text("newer")
+    assert "already" in restored(site, number, File="deep/a [b]*")[1]
+    assert restored(site, number, File="deep/a [b]*", FileAs="old/one") == ("done", "")
+    assert file.read_text() == "newer"
+    assert restored(site, number, File="deep/a [b]*", Replace=True) == ("done", "")
+    for name in ("deep/a [b]*", "old/one"):
+        found = described(folder)[name]
+        assert (found[:3], found[4]) == (before[:3], before[4])
+    assert "no file" in restored(site, number, File="outside", FileAs="x")[1]
+    assert "no file" in restored(site, number, File="missing", FileAs="x")[1]
+
+
+@pytest.mark.long
+def test_a_damaged_backup_leaves_the_volume_as_it_is(site: Place, tmp_path: Path) -> None:
+    site.volume("data", "old" * MIB)
+    number = saved(site, "data")
+    (site.folder("data") / "notes").write_text("new")
+    before = described(site.folder("data"))["notes"]
+    for pack in (tmp_path / "repository" / "data").glob("*/*"):
+        if not list(backup_folder("restic").glob(f"cache/*/data/*/{pack.name}")):
+            pack.chmod(0o600)
+            pack.write_bytes(bytes(pack.stat().st_size))
+    for asked in ({}, {"File": "notes"}):
+        assert restored(site, number, Replace=True, **asked)[0] == "failed"
+        found = described(site.folder("data"))
+        assert (site.names(), list(found), found["notes"]) == (["data"], [".", "notes"], before)
+
+
+def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is_written(site: Place) -> None:
+    number = noted(site, "data")
+    refused("not_found", site, "restore", site.bob, Backup=number, As="mine")
+    refused("not_found", site, "restore/files", site.bob, Backup=number)
+    assert site.ask("list/backups", site.bob)["Total"] == 0
+    assert "--as" in refused("volume_exists", site, "restore", Backup=number)
+    refused("gone", site, "restore", Backup=number, As="none", File="notes")
+    allocation = site.mounting("data")
+    for asked in ({}, {"File": "notes"}):
+        assert "stop uses-data" in refused(
+            "volume_mounted", site, "restore", Backup=number, Replace=True, **asked
+        )
+    Allocation.objects.filter(pk=allocation.pk).update(status="completed")
+    quota_set(site.alice, {"disk_bytes": 10 * MIB})
+    assert "quota" in refused("no_room", site, "restore", Backup=number, As="other")
+    assert not Transfer.objects.exists()
+
+
+def test_a_restore_does_not_replace_a_volume_that_was_used_after_it_was_asked_for(site: Place) -> None:
+    key = site.ask("restore", Backup=noted(site, "data"), Replace=True)["ID"]
+    Volume.objects.update(mounted_at=timezone.now())
+    transfer = site.worked(key)
+    assert (transfer.state, transfer.reason) == ("failed", "a deployment has mounted data meanwhile")
+
+
+def test_its_owner_or_all_its_services_leave_a_volume_out(site: Place) -> None:
+    for name in ("cache", "shared", "scratch", "lost"):
+        site.volume(name)
+    first = world.allocation("service", volumes=["cache:/cache", "shared:/shared"])
+    services = {
+        "a": first | {"backup": {"leave_out": ["/cache/", "/shared"]}},
+        "b": world.allocation("service", volumes=["shared:/shared"]),
+    }
+    deployment = world.submit(site.node, site.alice, world.ensemble(services), name="app")
+    deployment_advance(deployment.pk)
+    assert site.ask("backup/choose", Name="scratch")["LeftOutBy"] == "its owner"
+    Volume.objects.filter(name="lost").update(missing_at=timezone.now())
+    assert [one.name for one in volumes_to_save()] == ["shared"]
+    assert volumes_passed_over() == [f"lost of alice on {site.node.name}: its files are gone"]
+    assert [one["Name"] for one in site.ask("backup/deployment", Deployment="app")["Volumes"]] == ["shared"]
+    refused("not_saved", site, "backup", Name="lost")
+
+
+def test_a_volume_that_fails_says_why_and_keeps_no_other_from_its_backup(site: Place) -> None:
+    volumes = [site.volume(name) for name in ("first", "second")]
+    shutil.rmtree(site.folder("first"))
+    first, second = volumes_save(volumes, reason="schedule")
+    assert (first.snapshot, bool(first.fault), second.fault) == (None, True, "")
+    assert VolumeBackup.objects.get(volume=volumes[0]).fault == first.fault
+    assert list(Snapshot.objects.all()) == [second.snapshot]
+
+
+def test_restic_gets_a_view_in_which_no_link_leads_out_of_the_volume(tmp_path: Path) -> None:
+    if not has_views():
+        pytest.skip("this user may not mount, so volumes go through a mirror")
+    (tmp_path / "volume").mkdir()
+    (tmp_path / "secret").write_text("secret")
+    (tmp_path / "volume" / "swapped").symlink_to(tmp_path)
+    read = [*view_of(tmp_path / "volume"), "cat", "volume/swapped/secret"]
+    done = subprocess.run(read, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=30)
+    assert done.returncode == 1 and not done.stdout
