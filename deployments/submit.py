@@ -129,10 +129,7 @@ def deployment_submit(
     """
     demand_room()
     given = ensemble if isinstance(ensemble, Given) else read_given(ensemble)
-    config = given.parsed.required()
-    if max_runtime_s is not None:
-        asked_ns = max(1, int(max_runtime_s * 10**9))
-        config = replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
+    config = with_runtime(given.parsed.required(), max_runtime_s)
     config, bounded = completed(owner, config)
     refuse_unready(owner, node, config)
     config = pulled(owner, config) if pull else config
@@ -214,6 +211,14 @@ def _others_asked(owner: Identity, config: Ensemble) -> bool:
     """Return whether other nodes or sites may run a part of the ensemble; each checks its allowances when it bids."""
     asked, silent = sites_to_ask(request_for(owner, config, name_of(config)))
     return bool(asked or (silent and host_up())) or Node.objects.count() > 1
+
+
+def with_runtime(config: Ensemble, max_runtime_s: float | None) -> Ensemble:
+    """Return the ensemble with this `max_runtime`, unless its own is shorter."""
+    if max_runtime_s is None:
+        return config
+    asked_ns = max(1, int(max_runtime_s * 10**9))
+    return replace(config, max_runtime_ns=min(config.max_runtime_ns or asked_ns, asked_ns))
 
 
 def bound_runtime(owner: Identity, config: Ensemble) -> tuple[Ensemble, list[str]]:

@@ -57,6 +57,7 @@ def array_new(call: Call, request: messages.NewArrayRequest) -> messages.ArrayRe
         retries=request.retries,
         retry_pause_s=NUMBERS.array_retry_pause_s if request.retry_pause_s is None else request.retry_pause_s,
         deadline_s=request.deadline_s,
+        max_runtime_s=request.max_runtime_s,
         team=team,
         machines=machines,
         agreed=request.agreed,
@@ -128,7 +129,7 @@ def array_info(call: Call, request: messages.ArrayInfoRequest) -> messages.Array
     specs = ensemble_of(array.ensemble).allocations.values()
     return messages.ArrayInfoResponse(
         array=_view(array),
-        results=list(dict.fromkeys(path for spec in specs for path in spec.results)),
+        results={spec.name: list(spec.results) for spec in specs},
         tasks=_tasks(list(rows[: request.limit])),
     )
 

@@ -19,8 +19,9 @@ from capabilities.people.services import team_lacks
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import authorize, is_root
-from deployments.array.rules.tasks import progress, task_ensemble, task_name
+from deployments.array.rules.tasks import task_ensemble, task_name
 from deployments.array.rules.tries import room
+from deployments.array.rules.words import progress
 from deployments.array.services import WATCH_STEP, announce, locked, recount
 from deployments.array.settling import Awaited, settle
 from deployments.consent.rules import Machines

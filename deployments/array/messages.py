@@ -10,6 +10,7 @@ from pydantic import Field
 from capabilities.rules.numbers import NUMBERS
 from deployments.consent.rules import Machines
 from deployments.messages import AGREED_SAYS, MACHINES_SAYS
+from deployments.quota.rules import RUNTIME_MAX_S
 from deployments.rules.states import ArrayState, TaskState
 from node.actors.rules.message import Message
 
@@ -43,6 +44,13 @@ class NewArrayRequest(Message):
     )
     deadline_s: float | None = Field(
         None, alias="DeadlineSeconds", gt=0, description="For each task, without its time in the queue."
+    )
+    max_runtime_s: float | None = Field(
+        None,
+        alias="MaxRuntimeSeconds",
+        gt=0,
+        le=RUNTIME_MAX_S,
+        description="After this time a try has failed.",
     )
     team: str = Field("", alias="Team", max_length=130, description="ORGANISATION/TEAM that sees it, too.")
     machines: Machines | None = Field(None, alias="Machines", description=f"{MACHINES_SAYS} Default: any.")
@@ -123,7 +131,9 @@ class ArrayInfoRequest(ArrayRequest):
 class ArrayInfoResponse(ArrayResponse):
     """The array, and tasks in the order of their indices."""
 
-    results: list[str] = Field(alias="Results", description="The paths that the site keeps of each task.")
+    results: dict[str, list[str]] = Field(
+        alias="Results", description="The paths that the site keeps, by allocation."
+    )
     tasks: list[TaskView] = Field(alias="Tasks")
 
 

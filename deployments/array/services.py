@@ -27,7 +27,7 @@ from deployments.rules.names import name_of
 from deployments.rules.states import ArrayState, TaskState
 from deployments.services.series import series_wake
 from deployments.services.stop import stop_ask
-from deployments.submit import Given, completed, deadline_seconds, refuse_unready
+from deployments.submit import Given, completed, deadline_seconds, refuse_unready, with_runtime
 from node.models import Node
 from node.pages.live import changed
 
@@ -43,6 +43,7 @@ class Options:
     retries: int = 0
     retry_pause_s: float = NUMBERS.array_retry_pause_s
     deadline_s: float | None = None
+    max_runtime_s: float | None = None
     team: Team | None = None
     machines: Machines = Machines.ANY
     agreed: bool = False
@@ -53,7 +54,7 @@ def array_submit(
 ) -> Array:
     """Store an array and wake a worker for its first tasks. Raise Refusal if they could never run."""
     demand_room()
-    ensemble = given.parsed.required()
+    ensemble = with_runtime(given.parsed.required(), options.max_runtime_s)
     demand_tasks(ensemble)
     refuse_unready(owner, node, completed(owner, ensemble)[0])
     deadline_seconds(options.deadline_s)

@@ -53,8 +53,11 @@ def _instances(tries: Sequence[Deployment], now: datetime) -> defaultdict[str, l
     # The engine places a launch again by itself.
     going = [row.pk for row in tries if row.launched and not row.stopping]
     live = rows.exclude(status__in=states.ALLOCATION_TERMINAL)
-    parts = Part.objects.filter(deployment__in=going).exclude(lost_at=None).values_list("deployment", "site")
-    lost = [live.filter(deployment=key, node__site=site) for key, site in parts]
+    # After this site was down, all parts count as lost until their sites have been asked. So it waits once more.
+    parts = Part.objects.filter(deployment__in=going, lost_at__lt=_long_ago(now))
+    lost = [
+        live.filter(deployment=key, node__site=site) for key, site in parts.values_list("deployment", "site")
+    ]
     if going and (
         nodes := list(Node.objects.filter(lost_at__lt=_long_ago(now)).values_list("pk", flat=True))
     ):

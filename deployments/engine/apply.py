@@ -38,6 +38,7 @@ from node.wake import node_queue, wake
 
 logger = logging.getLogger(__name__)
 CLEAN_UP = "workers.tasks.execute.clean_up"
+ROOM_ELSEWHERE = "workers.tasks.orchestrate.room_elsewhere"
 
 
 def apply(deployment: Deployment, plan: Plan, bidder: Bidder, now: datetime) -> Bidding:
@@ -210,9 +211,11 @@ def _store_status(deployment: Deployment, plan: Plan, now: datetime) -> None:
 
 
 def _finish(deployment: Deployment, facts: Facts) -> None:
-    """Remove what the instances shared on this site's nodes, and wake the deployments that replace this one."""
+    """Remove what the instances shared on this site's nodes, and wake the deployments that wait for this one."""
     for node_id in {one.machine.id for one in facts.instances if not one.site}:
         wake(CLEAN_UP, deployment.pk, queue=node_queue(node_id))
+    if any(one.site for one in facts.instances) and queue.anybody_waits():
+        wake(ROOM_ELSEWHERE, str(deployment.orchestrator_id), queue="orchestrator")
     if spared := [one.id for one in facts.predecessors if not one.stopping]:
         succession_given_up(deployment, spared)
     if facts.desired is Desired.STOP:

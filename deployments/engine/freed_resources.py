@@ -30,6 +30,12 @@ def resources_freed(node: Node) -> None:
         deployment_advance(deployment_id)
 
 
+def freed_elsewhere(node_id: UUID) -> None:
+    """Let the first in the queue ask for bids at once: work of this site has left room on another site."""
+    for deployment_id in queue.first_to_ask(node_id):
+        deployment_advance(deployment_id, has_room=True)
+
+
 def on_freed(sender: Any, node_id: UUID, **_: Any) -> None:
     """Wake a worker if a deployment or a drain waits for the freed resources."""
     draining = Node.objects.filter(pk=node_id, drained_at=None).exclude(draining_at=None)

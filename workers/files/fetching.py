@@ -7,8 +7,10 @@ An older volume gets them by a merge.
 
 from __future__ import annotations
 
+import hashlib
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -24,6 +26,7 @@ from deployments.ensemble.members.volumes import folders_needed
 from deployments.formats.bundle import batches, sized_chunks
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
 from deployments.models import Allocation
+from node.workers.locks import locked_if_free
 from node.workers.rules import on_worker_node
 from node.workers.stopping import pause
 from workers.executors.base import Cause, ExecutionRequest, ExecutorError, Mount
@@ -37,6 +40,7 @@ from workers.files.trees import archive, beginning, chunks_in, tree_of
 
 MIB = 1 << 20
 PAUSE_S = 1.0
+TURN_PAUSE_S = 0.1
 # Damaged chunks are found one by one.
 DAMAGED_MAX = 100
 TREES_MAX = 8
@@ -165,9 +169,34 @@ def obtain(
         except Absent:
             if source is None:
                 raise
-            _fetch(store, digest, source, say, stopped)
-            store.complete(digest)
+            with _turn_to_fetch(store, digest, say, stopped) as waited:
+                if not waited:
+                    _fetch(store, digest, source, say, stopped)
+                    store.complete(digest)
     raise Refusal("files_missing", "too many chunks are damaged: the disk of this node may be faulty")
+
+
+@contextmanager
+def _turn_to_fetch(
+    store: Store, digest: str, say: Callable[[str], None], stopped: Callable[[], bool]
+) -> Iterator[bool]:
+    """Let one start at a time fetch a bundle, so that it travels once however many begin together.
+
+    Yield whether another start had the turn before: then the bundle is probably here.
+    """
+    name = hashlib.sha256(f"{store.root}:{digest}".encode()).hexdigest()[:32]
+    waited = False
+    while True:
+        with locked_if_free(settings.DMS_HOME.path("run", "tasks", f"fetch.{name}")) as free:
+            if free:
+                yield waited
+                return
+        if stopped():
+            raise Refusal("stopped", "it was stopped before they had arrived")
+        if not waited:
+            say("waiting for its files, which another start fetches")
+        waited = True
+        pause(TURN_PAUSE_S)
 
 
 def _fetch(

@@ -6,7 +6,7 @@ import logging
 import shutil
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
 
@@ -30,6 +30,8 @@ class Kept:
     at: float
     size: int
     owner: int = 0
+    # The task of an array keeps it for as long as the array is kept, unless all together are too large.
+    ageless: bool = False
 
 
 def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int) -> list[Kept]:
@@ -38,7 +40,7 @@ def too_much(kept: Iterable[Kept], *, now: float, most_s: float, most_bytes: int
     left: defaultdict[int, list[Kept]] = defaultdict(list)
     held: Counter[int] = Counter()
     for one in sorted(kept, key=lambda one: one.at, reverse=True):
-        if now - one.at > most_s:
+        if now - one.at > most_s and not one.ageless:
             gone.append(one)
         else:
             left[one.owner].append(one)
@@ -60,7 +62,7 @@ def sweep(now: datetime) -> int:
     if not root().is_dir():
         return 0
     folders = {path.name: path for path in root().iterdir() if path.is_dir()}
-    rows = Deployment.objects.only("status", "owner", "site").in_bulk(list(folders))
+    rows = Deployment.objects.only("status", "owner", "site", "series").in_bulk(list(folders))
     late = now.timestamp() - NUMBERS.remote_logs_late_s
     gone = 0
     ended: list[Kept] = []
@@ -71,10 +73,11 @@ def sweep(now: datetime) -> int:
                 folder_remove(name)
                 gone += 1
         elif (row := rows[name]).status in states.TERMINAL:
-            ended += _attempts(path, row.owner_id)
+            ended += (replace(one, ageless=row.is_array_task) for one in _attempts(path, row.owner_id))
             # These results are the only copy until the host node or the orchestrator has fetched them.
             awaited = on_worker_node() or bool(row.site)
-            results += (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
+            due = (one for one in _results(path, row.owner_id) if not awaited or one.at < late)
+            results += (replace(one, ageless=row.is_array_task) for one in due)
     limits = {"now": now.timestamp(), "most_s": NUMBERS.log_kept_s}
     for one in too_much(results, **limits, most_bytes=NUMBERS.results_kept_max_bytes):
         logger.info("removing the results %s", one.path)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from uuid import UUID
+
 from celery import shared_task
 from django.utils import timezone
 
 from deployments.array.feeding import array_feed
 from deployments.engine.advance import deployment_advance
-from deployments.engine.freed_resources import resources_freed
+from deployments.engine.freed_resources import freed_elsewhere, resources_freed
 from deployments.models import Array
 from deployments.rules.states import ArrayState
 from deployments.services.series import FEED
@@ -33,6 +35,14 @@ def room(node_id: str) -> None:
         resources_freed(node)
         if (host := host_node()) != node:
             resources_freed(host)
+
+
+@shared_task
+@STEPS()
+@alone
+def room_elsewhere(node_id: str) -> None:
+    """Let the queue of the node use the room that its work has left on another site."""
+    freed_elsewhere(UUID(node_id))
 
 
 @shared_task(name=FEED)

@@ -109,9 +109,3 @@ def task_ensemble(ensemble: Ensemble, *, index: int, line: str, count: int) -> E
     values = {INDEX: str(index), COUNT: str(count)} | ({LINE: line} if line else {})
     specs = {name: with_environment(spec, values) for name, spec in ensemble.allocations.items()}
     return replace(ensemble, allocations=specs)
-
-
-def progress(total: int, *, done: int, **others: int) -> str:
-    """Return the numbers of tasks in words, such as `7 of 10 done, 1 failed`."""
-    more = (f"{count:,} {state}" for state, count in others.items() if count)
-    return ", ".join([f"{done:,} of {total:,} done", *more])

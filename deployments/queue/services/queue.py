@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 from django.db.models import Exists, OuterRef, Q, QuerySet, Subquery
 from django.utils import timezone
@@ -21,7 +22,7 @@ from deployments.consent.rules import Machines
 from deployments.ensemble.model import Ensemble
 from deployments.models import AcceptedSite, BidRequest, Deployment
 from deployments.queue.rules.fairness import ARRIVAL
-from deployments.queue.services.fairness import key_of, order_of
+from deployments.queue.services.fairness import DEMAND, key_of, order_of
 from deployments.queue.services.turns import BEHIND, SHORTAGES, Turns
 from deployments.rules import states
 from deployments.rules.demand import Demand
@@ -36,6 +37,7 @@ from node.models import Node, Peer
 from node.pages.live import changed
 from node.pages.rules.formats import span
 
+DEMANDS_ASKING = 4
 PLACES = Supply(
     "places in the queue",
     "queue_max",
@@ -158,6 +160,21 @@ def ask_again(now: datetime) -> list[str]:
         return []
     nodes = Deployment.objects.filter(pk__in=due).order_by().values_list("orchestrator_id", flat=True)
     return [key for node_id in sorted(set(nodes)) for key in order_of(node_id).keys if key in due]
+
+
+def first_to_ask(node_id: UUID) -> list[str]:
+    """Return, for each of the first few demands in a node's queue, the first deployment without an open round.
+
+    The first of all may not fit where there is room, and those behind it with the same demand would pass it.
+    """
+    keys = order_of(node_id).keys[: NUMBERS.queue_scan_max]
+    asking = BidRequest.objects.filter(deployment__in=keys, decided=False).values("deployment")
+    demands = dict(Deployment.objects.filter(pk__in=keys).exclude(pk__in=asking).values_list("pk", DEMAND))
+    first: dict[str, str] = {}
+    for key in keys:
+        if key in demands:
+            first.setdefault(demands[key], key)
+    return list(first.values())[:DEMANDS_ASKING]
 
 
 def _queued() -> QuerySet[Deployment, tuple[str, datetime | None, datetime | None]]:

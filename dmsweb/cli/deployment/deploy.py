@@ -5,10 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from capabilities.rules.product import DMS
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
+from dmsweb.cli.array.following import Follower, array_submit, tell_submitted
+from dmsweb.cli.array.options import Asked, array_options
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import called
@@ -56,6 +59,7 @@ from dmsweb.cli.files.luggage import Luggage
 @click.option(
     "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
 )
+@array_options
 @own_machines_option
 @agreed
 def deploy(
@@ -73,10 +77,13 @@ def deploy(
     strict: bool,
     wait: bool,
     timeout: float,
+    array: Asked | None,
     own_machines: bool,
     yes: bool,
 ) -> None:
     """Invoke /dms/node/deployment/new."""
+    if array is not None and (replace or queue_for is not None):
+        raise click.UsageError("an array excludes --replace and --queue-for")
     luggage = Luggage(site=session)
     text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
     yes = consent(session, text, yes=yes, own=own_machines)
@@ -96,6 +103,14 @@ def deploy(
         payload["QueueSeconds"] = queue_for
     if replace:
         payload["Replace"] = True
+    if array is not None:
+        made = array_submit(session, payload, array, yes=yes)
+        if wait or array.into:
+            # An array may take days, so only a timeout that somebody has named counts.
+            named = click.get_current_context().get_parameter_source("timeout") is ParameterSource.COMMANDLINE
+            session.exit(Follower(session, made["ID"], array.into).to_the_end(timeout if named else None))
+        tell_submitted(session, made)
+        return
     submit(session, payload, warnings, yes=yes, timeout=timeout if wait else None)
 
 

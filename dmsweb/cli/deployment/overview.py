@@ -7,7 +7,9 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from deployments.rules.states import UNFINISHED
+from dmsweb.cli.array.reading import LIST, arrays_table
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
@@ -59,17 +61,30 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
             session.output.line(item["id"])
         return
     page = session.get("/deployments/", limit=NEWEST if ended else MOST, **asked)
+    arrays = [] if session.json else _arrays(session, ended=ended)
 
     def people(out: Output) -> None:
         rows = [[cells[name] for name in columns] for cells in map(cells_of, page["items"])]
         if rows:
             out.listing(table(columns, rows))
-        else:
+        elif not arrays:
             out.line("no deployments" if ended else f"nothing runs; {DMS} ps --all lists what has ended")
         if len(rows) < page["total"]:
             out.line(f"{len(rows)} of {page['total']}; {DMS} get deployments --offset {len(rows)} goes on")
+        if arrays:
+            if rows:
+                out.line()
+            out.listing(arrays_table(arrays))
 
     session.show(page, people)
+
+
+def _arrays(session: Session, *, ended: bool) -> list[Item]:
+    """Return the newest arrays. Sites of earlier releases have none, and some tokens may not list them."""
+    try:
+        return list(session.call(LIST, {"Running": not ended, "Limit": NEWEST})["Arrays"])
+    except Refusal:
+        return []
 
 
 @verb("ls", help="List the newest deployments, also those that have ended.")

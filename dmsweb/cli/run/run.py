@@ -18,6 +18,8 @@ from deployments.ensemble.parse import parse
 from deployments.formats.ignore import Ignored
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
+from dmsweb.cli.array.following import array_submit, run_array, tell_submitted
+from dmsweb.cli.array.options import Asked, array_options
 from dmsweb.cli.common.command_line import split_of
 from dmsweb.cli.common.options import Finite, Seconds
 from dmsweb.cli.common.session import Session, verb
@@ -162,6 +164,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
 @click.option(
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
+@array_options
 @own_machines_option
 @agreed
 def run(
@@ -187,6 +190,7 @@ def run(
     ram: str,
     memory: str | None,
     tty: bool,
+    array: Asked | None,
     own_machines: bool,
     yes: bool,
     **options: Any,
@@ -196,6 +200,8 @@ def run(
     words += tuple(split_of(click.get_current_context()).command)
     if detach and (remove or timeout is not None):
         raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
+    if array is not None:
+        _refuse_beside_array(array, results, single=bool(service or tty), detach=detach)
     # As in `exec`, piped input and output do without a terminal.
     tty = tty and (detach or (sys.stdin.isatty() and sys.stdout.isatty() and not session.json))
     if tty and timeout is not None:
@@ -204,7 +210,7 @@ def run(
         raise click.UsageError("--upload needs a container: a sandbox gets no files")
     wanted = [Wanted.parse(text) for text in results]
     image, command = ("", words) if service else _split(words, executor)
-    fed = not detach and has_input()
+    fed = not (detach or array) and has_input()
     if fed and executor != "docker":
         fed = False
         if comes():
@@ -228,7 +234,7 @@ def run(
     except Unclear as fault:
         raise click.UsageError(str(fault)) from None
     try:
-        back = Results(session, wanted) if wanted and not detach else None
+        back = Results(session, wanted) if wanted and not (detach or array) else None
         payload: dict[str, Any] = {"Queue": True} if queue else {}
         payload |= machines(own=own_machines)
         if deadline is not None:
@@ -245,6 +251,12 @@ def run(
                 digest, bytes_ = _brought(session, folder)
                 size = disk or f"{bytes_ + ROOM_BYTES}B"
                 text = literal(replace(single, folder=digest, disk=size).ensemble())
+            if array is not None:
+                made = array_submit(session, payload | {"Ensemble": text}, array, yes=yes)
+                if detach:
+                    tell_submitted(session, made)
+                    return
+                session.exit(run_array(session, made, array, timeout_s=timeout, remove=remove))
             accepted = call_agreed(session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes)
         tell_public(session, accepted)
         key = str(accepted["EnsembleID"])
@@ -274,6 +286,20 @@ def _refuse_misplaced(service: str, executor: str) -> None:
             raise click.UsageError(f"{option.opts[0]} cannot be used here: {why}")
         if given and option.name in OF_A_CONTAINER and (service or executor != "docker"):
             raise click.UsageError(f"{option.opts[0]} works only with an image: {DMS} run IMAGE")
+
+
+def _refuse_beside_array(array: Asked, results: tuple[str, ...], *, single: bool, detach: bool) -> None:
+    """Refuse the options that only a single command can have."""
+    if single:
+        raise click.UsageError("an array excludes --service and --tty")
+    if any(":" in text for text in results):
+        raise click.UsageError(
+            "each task has a folder for its results: write --results PATH, and --into FOLDER"
+        )
+    if detach and array.into:
+        raise click.UsageError(
+            f"--detach does not wait, so it excludes --into; {DMS} array wait --into fetches later"
+        )
 
 
 def _words(entrypoint: str) -> list[str]:

@@ -129,6 +129,9 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_OPEN_CONNECTIONS_MAX", "connections to services"),
         V("DMS_LOG_FOLLOWERS_MAX", "followed logs"),
         V("DMS_QUEUE_MAX", "places in the queue"),
+        V("DMS_ARRAY_TASKS_MAX", "the tasks of one [array](arrays.md)"),
+        V("DMS_ARRAY_TASKS_KEPT_MAX", "the tasks in all arrays of a person"),
+        V("DMS_ARRAYS_RUNNING_MAX", "the running arrays of a person"),
     ],
     "Notices": [
         V("DMS_APPRISE_SCHEMES", "the [schemes of Apprise](notices.md#apprise) that members may use", "none"),

@@ -122,6 +122,12 @@ def test_the_oldest_kept_logs_go_first() -> None:
     assert [one.at for one in too_much(kept, now=1000, most_s=99, most_bytes=25)] == [997.0, 950.0]
 
 
+def test_the_logs_of_an_array_go_only_for_their_size() -> None:
+    old = Kept(Path("old"), 0.0, 10, ageless=True)
+    assert too_much([old], now=1000, most_s=40, most_bytes=99) == []
+    assert too_much([old], now=1000, most_s=40, most_bytes=9) == [old]
+
+
 def test_whoever_keeps_most_loses_their_oldest_first() -> None:
     old = Kept(Path("old"), 900.0, 10, owner=1)
     flood = [Kept(Path(str(age)), 1000.0 - age, 10, owner=2) for age in range(5)]

@@ -7,7 +7,9 @@ import os
 import stat
 import subprocess
 import tarfile
+import threading
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -117,6 +119,27 @@ def test_a_damaged_part_is_found_and_fetched_again(tmp_path: Path, folder: Path)
     damaged.write_bytes(b"")
     with pytest.raises(Absent, match="missing or damaged"):
         obtain(here, digest, None, lambda: here.verify(digest))
+
+
+def test_starts_that_begin_together_fetch_a_bundle_once(tmp_path: Path, folder: Path) -> None:
+    there, here = Store(tmp_path / "there"), Store(tmp_path / "here")
+    digest, waits = filled(there, folder), threading.Event()
+
+    class Slow(Played):
+        def fetch(self, digest: str, groups: Sequence[Sequence[str]]) -> Iterator[bytes]:
+            assert waits.wait(10), "the second start does not wait for the first"
+            return super().fetch(digest, groups)
+
+    def say(text: str) -> None:
+        if text.startswith("waiting"):
+            waits.set()
+
+    source = Slow(there)
+    with ThreadPoolExecutor() as pool:
+        list(
+            pool.map(lambda _: obtain(here, digest, source, partial(here.verify, digest), say=say), range(2))
+        )
+    assert len(source.asked) == len(set(source.asked)) > 0
 
 
 def test_a_node_keeps_only_the_tree_of_what_it_fetched(tmp_path: Path, folder: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from django.utils import timezone
@@ -13,6 +14,7 @@ from deployments.array import feeding
 from deployments.array.services import arrays_forget
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.secrets import secrets_of
+from deployments.files.services import files_in_use, store_of
 from deployments.models import Allocation, Array, ArrayTask, Deployment
 from deployments.pages.listing import listing
 from deployments.quota.services import quota_set
@@ -26,6 +28,7 @@ from node.outside import OUTSIDE
 from tests.unit.deployments import world
 from tests.unit.deployments.array.batch import TASK, Batch, ask
 from tests.unit.dmsweb.conftest import People, people  # noqa: F401
+from tests.unit.workers.test_file_store import filled
 
 
 @pytest.fixture
@@ -255,3 +258,18 @@ def test_a_viewer_of_its_team_sees_an_array_and_cannot_cancel_it(site: People) -
     with pytest.raises(Refusal) as caught:
         ask(charlie, "array/cancel", ID=array.key)
     assert caught.value.code == "not_authorized"
+
+
+def test_the_files_of_an_array_stay_while_a_task_may_still_run(site: People, tmp_path: Path) -> None:
+    bob = site.identity("bob")
+    (tmp_path / "data").write_text("x")
+    digest = filled(store_of(bob), tmp_path)
+    execution = {"type": "docker", "image": "any", "files": [{"path": "/work", "bundle": digest}]}
+    tree = world.ensemble({"main": world.allocation(executor="docker", execution=execution)})
+    store_of(bob).complete(digest)
+    array = batch(site, "0", Ensemble=tree)
+    array.finish(0)
+    assert digest in files_in_use()
+    ask(bob, "array/retry", ID=array.key)
+    array.finish()
+    assert digest not in files_in_use()

@@ -1,0 +1,165 @@
+"""Submits an array, follows it to its end, and says how it went."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.accounts.price import call_agreed
+from dmsweb.cli.array.folders import Folders
+from dmsweb.cli.array.options import Asked
+from dmsweb.cli.array.reading import ARRAY, Item, info, progress_of, tasks_of, tasks_table
+from dmsweb.cli.common.output import EXIT_DONE, EXIT_FAILED, EXIT_TIMED_OUT, Output, clean
+from dmsweb.cli.common.progress import ERASE, SAY_EVERY_S
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.deployment.waiting import rest
+from dmsweb.cli.run.watch import EXIT_INTERRUPTED
+
+ENDED: Final = ("done", "failed", "cancelled")
+UNENDED: Final = ("waiting", "queued", "running")
+FAILED_SHOWN: Final = 5
+
+
+def array_submit(session: Session, payload: Item, asked: Asked, *, yes: bool) -> Item:
+    """Submit the request for one deployment as an array, and return that. Its tasks always use the queue."""
+    members = {name: value for name, value in payload.items() if name != "Queue"} | asked.members
+    array: Item = call_agreed(session, f"{ARRAY}/new", members, yes=yes)["Array"]
+    return array
+
+
+def tell_submitted(session: Session, array: Item) -> None:
+    """Print the id of an array for which nobody waits."""
+    session.show(array, lambda out: out.line(array["ID"]))
+    if not session.json:
+        session.output.log(
+            f"{array['Name']} has {array['Total']:,} tasks; {DMS} array wait {array['ID'][:8]} --into FOLDER follows it"
+        )
+
+
+def default_folder(array: Item) -> Path:
+    """Return the folder for the logs and results of an array if nobody names one."""
+    return Path(f"array-{Path(array['ID'][:8]).name}")
+
+
+def run_array(session: Session, array: Item, asked: Asked, *, timeout_s: float | None, remove: bool) -> int:
+    """Follow a new array as `run` follows a command: Ctrl-C and the timeout cancel it. Return the exit code."""
+    follower = Follower(session, array["ID"], asked.into or default_folder(array))
+    try:
+        code = follower.to_the_end(timeout_s, tell_late=False)
+    except KeyboardInterrupt:
+        session.interrupted, code = False, EXIT_INTERRUPTED
+    if code in (EXIT_INTERRUPTED, EXIT_TIMED_OUT):
+        session.output.log("cancelling the array; press Ctrl-C to return without waiting")
+        try:
+            session.call(f"{ARRAY}/cancel", {"ID": array["ID"]})
+        except Refusal as refusal:
+            if refusal.code != "array_not_running":
+                raise
+        follower.to_the_end(None)
+    if remove and code == EXIT_DONE:
+        os.sync()  # the site's copy is deleted next
+        session.call(f"{ARRAY}/delete", {"ID": array["ID"]})
+    return code
+
+
+@dataclass(slots=True)
+class Follower:
+    """Follows one array. With a folder `into`, it brings each task there as soon as that has ended."""
+
+    session: Session
+    key: str
+    into: Path | None = None
+    _folders: Folders | None = None
+    # All tasks below this index had ended at the last look.
+    _first: int = 0
+    _ended: int = 0
+    _said: str = ""
+    _reason: str = ""
+    _said_at: float = 0.0
+
+    def to_the_end(self, timeout_s: float | None, *, tell_late: bool = True) -> int:
+        """Wait for the end or the timeout, print the outcome, and return the exit code."""
+        began = time.monotonic()
+        try:
+            while (array := self.look(watching=True))["State"] == "running":
+                self._say(array)
+                if timeout_s is not None and time.monotonic() - began > timeout_s:
+                    break
+                rest(began)
+                if self.session.interrupted:
+                    raise KeyboardInterrupt
+        finally:
+            if sys.stderr.isatty():
+                sys.stderr.write(ERASE)
+        if array["State"] == "running":
+            self.session.output.log(f"{array['Name']} has not ended after {timeout_s:g} s")
+            if tell_late:
+                self.tell(array)
+            return EXIT_TIMED_OUT
+        return EXIT_DONE if self.tell(array) and array["State"] == "completed" else EXIT_FAILED
+
+    def look(self, *, watching: bool = False) -> Item:
+        """Return the array as it is now, and bring the tasks that have ended since the last look."""
+        answer = info(self.session, self.key, States=UNENDED, Limit=1, Watching=watching)
+        array: Item = answer["Array"]
+        self.key = array["ID"]  # a name may mean a newer array later
+        ended = array["Done"] + array["Failed"] + array["Cancelled"]
+        if self.into is None or (ended == self._ended and array["State"] == "running"):
+            return array
+        self._folders = self._folders or Folders(self.session, self.into, answer["Results"])
+        # Somebody may have run earlier tasks again meanwhile, so the last look is at all of them.
+        first = self._first if array["State"] == "running" else 0
+        for task in tasks_of(self.session, self.key, ENDED, first):
+            self._folders.bring(task)
+        self._ended = ended
+        self._first = answer["Tasks"][0]["Index"] if answer["Tasks"] else 0
+        return array
+
+    def _say(self, array: Item) -> None:
+        text, live = progress_of(array), sys.stderr.isatty()
+        if live:
+            sys.stderr.write(ERASE)
+        if array["Reason"] not in ("", self._reason):
+            self._reason = array["Reason"]
+            self.session.output.log(self._reason)
+        if live:
+            sys.stderr.write(clean(text))
+            sys.stderr.flush()
+        elif text != self._said and (not self._said or time.monotonic() > self._said_at + SAY_EVERY_S):
+            self._said, self._said_at = text, time.monotonic()
+            self.session.output.log(f"array {self.key[:8]}: {text}")
+
+    def tell(self, array: Item) -> bool:
+        """Print how the array stands; return whether everything that was to come into the folder has come."""
+        failed = info(self.session, self.key, States=["failed"], Limit=FAILED_SHOWN)["Tasks"]
+        lacking = sorted(self._folders.lacking) if self._folders else []
+        short = array["ID"][:8]
+
+        def people(out: Output) -> None:
+            out.line(
+                "; ".join(
+                    filter(None, (f"{array['Name']} {array['State']}: {progress_of(array)}", array["Reason"]))
+                )
+            )
+            if failed:
+                out.listing(tasks_table(failed))
+            if self.into is not None and self.into.exists():
+                out.line(f"logs and results: {self.into}/INDEX")
+            into = f" --into {shlex.quote(str(self.into))}" if self.into else ""
+            if lacking:
+                out.line(
+                    f"{len(lacking):,} folders are not whole; {DMS} array fetch {short}{into} tries again"
+                )
+            if array["Failed"] or array["Cancelled"]:
+                out.line(f"{DMS} array retry {short}{into} runs the rest again")
+
+        more: dict[str, Any] = {"FirstFailed": failed, "Folder": self.into, "Lacking": lacking}
+        self.session.show(array | more, people)
+        return not lacking

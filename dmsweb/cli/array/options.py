@@ -1,0 +1,107 @@
+"""The options with which `run` and `deploy` make an array."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from capabilities.rules.numbers import NUMBERS
+from dmsweb.cli.common.options import Seconds
+
+LINES_MAX_BYTES: Final = NUMBERS.request_max_bytes // 2
+_OPTIONS: Final = (
+    click.option(
+        "--array",
+        "indices",
+        default=None,
+        metavar="INDICES",
+        help="Run a task for each index, such as 0-999, 1,5,7 or 0-99:10; %20 at the end lets 20 run at once. A task "
+        "has its index in DMS_ARRAY_INDEX.",
+    ),
+    click.option(
+        "--array-file",
+        default=None,
+        metavar="FILE",
+        help="Run a task for each line of this file, or of standard input (-). A task has its line in "
+        "DMS_ARRAY_LINE, and its number as index.",
+    ),
+    click.option(
+        "--retries",
+        type=click.IntRange(0),
+        default=None,
+        help="How often a failed task of an array runs again.",
+    ),
+    click.option(
+        "--retry-pause",
+        type=Seconds(),
+        default=None,
+        help="Seconds before the first retry; default: 10. The pause doubles each time.",
+    ),
+    click.option(
+        "--into",
+        type=click.Path(file_okay=False, path_type=Path),
+        default=None,
+        help="Bring the log and the results of each task of an array into a folder below this one.",
+    ),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Asked:
+    """The members of the request for an array, and the folder for its logs and results."""
+
+    members: dict[str, Any]
+    into: Path | None
+
+
+def array_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options to a verb. It gets them as `array`, which is None for a single deployment."""
+
+    @functools.wraps(command)
+    def gathered(
+        *args: Any,
+        indices: str | None,
+        array_file: str | None,
+        retries: int | None,
+        retry_pause: float | None,
+        into: Path | None,
+        **others: Any,
+    ) -> Any:
+        if indices is None and array_file is None:
+            if (retries, retry_pause, into) != (None, None, None):
+                raise click.UsageError("--retries, --retry-pause and --into need --array or --array-file")
+            return command(*args, array=None, **others)
+        from deployments.array.rules.tasks import Tasks  # it loads the model of ensembles
+
+        lines = None if array_file is None else _lines(array_file)
+        Tasks.parse(indices or "", lines)  # before anything is uploaded
+        members = {"Indices": indices, "Lines": lines, "Retries": retries, "RetryPauseSeconds": retry_pause}
+        given = {name: value for name, value in members.items() if value is not None}
+        return command(*args, array=Asked(given, into), **others)
+
+    return functools.reduce(lambda so_far, option: option(so_far), reversed(_OPTIONS), gathered)
+
+
+def _lines(name: str) -> list[str]:
+    try:
+        with sys.stdin.buffer if name == "-" else Path(name).open("rb") as file:
+            data = file.read(LINES_MAX_BYTES + 1)
+    except OSError as fault:
+        raise click.UsageError(f"--array-file {name}: {fault.strerror}") from None
+    if len(data) > LINES_MAX_BYTES:
+        raise click.UsageError(
+            f"--array-file {name}: it has more than {LINES_MAX_BYTES >> 10} KiB; upload it, and let each task of "
+            "--array read the line of its index"
+        )
+    try:
+        text = data.decode("utf-8-sig")
+    except UnicodeDecodeError as fault:
+        number = data.count(b"\n", 0, fault.start) + 1
+        raise click.UsageError(f"--array-file {name}: line {number} is not UTF-8") from None
+    return [line.removesuffix("\r") for line in text.removesuffix("\n").split("\n")]

@@ -1,0 +1,66 @@
+"""Reads arrays and their tasks from the site, and puts them into words."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any, Final
+
+from deployments.array.rules.words import progress
+from dmsweb.cli.common.listing import age
+from dmsweb.cli.common.output import Table, table
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.files.upload import patiently
+
+Item = dict[str, Any]
+ARRAY: Final = "/dms/node/deployment/array"
+LIST: Final = "/dms/node/deployment/list/arrays"
+INFO: Final = "/dms/node/deployment/info/array"
+PAGE: Final = 1_000
+
+
+def info(session: Session, key: str, **asked: Any) -> Item:
+    """Return an array with some of its tasks, also across a restart of the site."""
+    return patiently(partial(session.call, INFO, {"ID": key, **asked}))
+
+
+def tasks_of(session: Session, key: str, states: Sequence[str] = (), first: int = 0) -> Iterator[Item]:
+    """Yield the tasks in these states, or all, from the index `first` on."""
+    while True:
+        page = info(session, key, States=list(states), First=first, Limit=PAGE)["Tasks"]
+        yield from page
+        if len(page) < PAGE:
+            return
+        first = page[-1]["Index"] + 1
+
+
+def progress_of(array: Item) -> str:
+    """Return the numbers of an array's tasks in words."""
+    others = {state.lower(): array[state] for state in ("Failed", "Cancelled", "Running", "Waiting")}
+    return progress(array["Total"], done=array["Done"], **others)
+
+
+def arrays_table(arrays: Sequence[Item]) -> Table:
+    """Return a line for each array."""
+    rows = [
+        [
+            one["ID"][:8],
+            one["Name"],
+            one["State"],
+            one["Owner"],
+            progress_of(one),
+            age(one["CreatedAt"]),
+            one["Reason"],
+        ]
+        for one in arrays
+    ]
+    return table(("array", "name", "state", "owner", "tasks", "age", "note"), rows)
+
+
+def tasks_table(tasks: Sequence[Item]) -> Table:
+    """Return a line for each task."""
+    rows = [
+        [str(one["Index"]), one["State"], str(one["Tries"]), one["Machine"], one["Line"], one["Reason"]]
+        for one in tasks
+    ]
+    return table(("index", "state", "tries", "machine", "line", "note"), rows)
