@@ -28,6 +28,8 @@ from deployments.models import (
     Deployment,
     DeploymentEvent,
     ExecSession,
+    Hook,
+    HookCall,
     LendingPause,
     OwnMachinesRule,
     PriceLimit,
@@ -325,6 +327,26 @@ class ServiceTokenAdmin(ReadOnlyAdmin):
     list_select_related = ["address", "identity"]
     search_fields = ["key", "name", "address__name", "identity__name"]
     exclude = ["digest"]
+
+
+@admin.register(Hook)
+class HookAdmin(ReadOnlyAdmin):
+    """Secret addresses that apply a deployment again."""
+
+    list_display = ["deployment", "maker", "pull", "created_at", "expires_at"]
+    list_select_related = ["deployment", "maker"]
+    search_fields = ["deployment__name", "maker__name"]
+    exclude = ["digest"]
+
+
+@admin.register(HookCall)
+class HookCallAdmin(ReadOnlyAdmin):
+    """Requests to hooks, and what has become of them."""
+
+    list_display = ["event", "hook", "state", "version", "at"]
+    list_select_related = ["hook"]
+    list_filter = ["state"]
+    search_fields = ["event", "delivery", "hook__deployment__name"]
 
 
 @admin.register(SubnetClient)

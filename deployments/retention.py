@@ -131,6 +131,21 @@ RULES: list[Rule] = [
         by=visits_forget,
     ),
     Swept(model="deployments.ServiceToken", why="they are deleted when they expire", by=tokens_forget),
+    Follows(model="deployments.Hook", why="at most one for each deployment", parent="deployments.Deployment"),
+    Newest(
+        model="deployments.HookCall",
+        why="the newest settled calls of each hook",
+        per="hook",
+        most=NUMBERS.hook_calls_kept,
+        only=Q(due_at=None),
+    ),
+    Newest(
+        model="deployments.HookCall",
+        why="the newest calls that wait, because one version answers them all",
+        per="hook",
+        most=NUMBERS.hook_calls_kept,
+        only=Q(due_at__isnull=False),
+    ),
     Follows(
         model="deployments.Subnet", why="at most one for each deployment", parent="deployments.Deployment"
     ),

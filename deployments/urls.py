@@ -9,7 +9,7 @@ from deployments.allocation import views as allocation_views
 from deployments.pages.change import views as change_views
 from deployments.pages.change.moving import deployment_move
 from deployments.pages.form import views as form_views
-from deployments.pages.tabs import network
+from deployments.pages.tabs import hook, network
 from deployments.pages.tabs import views as tabs
 from deployments.pages.tabs.addresses import by_id, by_name
 from deployments.template.views import template_add
@@ -46,6 +46,7 @@ urlpatterns = [
     path("<str:pk>/share/", views.deployment_share, name="deployment-share"),
     path("<str:pk>/connect/", network.connect, name="deployment-connect"),
     path("<str:pk>/disconnect/", network.disconnect, name="deployment-disconnect"),
+    path("<str:pk>/hook/", hook.hook_set, name="deployment-hook"),
     path("<str:pk>/leave/", views.deployment_leave, name="deployment-leave"),
     path("<str:pk>/shutdown/", views.deployment_shutdown, name="deployment-shutdown"),
     path("<str:pk>/head/", tabs.head_alone, name="deployment-head"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from django.contrib import admin
 from django.urls import URLPattern, URLResolver, include, path
 
+from deployments.hook.views import hook_called
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
 from node.peers.views import landing
@@ -32,6 +33,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("usage/", include("deployments.usage.urls")),
     path("jobs/", include("deployments.remote.urls")),
     path("notices/", include("node.notice.urls")),
+    path("hooks/<str:secret>", hook_called, name="hook"),
     path("peers/", include("node.peers.urls")),
     path("help/", include("dmsweb.manual.urls")),
     path("join/", landing, name="invitation"),

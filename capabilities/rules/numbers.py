@@ -159,6 +159,12 @@ class Numbers(BidNumbers):
     files_answer_s: float = 30.0  # for one of them
     uploads_at_once: int = 128  # requests with parts; each may hold 8 MiB
     git_fetches_at_once: int = 4  # each holds a thread of the web server
+    hook_calls_burst: int = 30  # of one hook; then one in `hook_call_s`
+    hook_call_s: float = 2.0
+    hook_calls_kept: int = 100  # of one hook
+    hook_sweep_s: float = 5.0  # finds calls that have waited for an update
+    hook_tries: int = 3
+    hook_retry_s: float = 30.0  # the pause after the first try; each later one is four times as long
     files_lost_s: float = 120.0  # a start waits so long for a site or node that gives no parts
     results_max_bytes: int = 32 * (1 << 30)  # of an allocation
     results_max_count: int = 1_000_000  # files and folders of an allocation

@@ -10,7 +10,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.members.build import dockerfile_of
 from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
-from deployments.files.services import ignored_by_build, store_with
+from deployments.files.services import ignored_by_build, origin_of, store_with
 from deployments.formats.bundle import digest_of, pieces
 from deployments.formats.entries import FOLDER, Entry, shown, side_by_side, text_of, with_links
 
@@ -78,7 +78,9 @@ class Comparison:
             return False
         try:
             return before == after or (
-                next(_differing(self._owner, before, after, dockerfile), None) is None
+                # A hook follows the origin of the bundle that the version has.
+                origin_of(self._owner, before) == origin_of(self._owner, after)
+                and next(_differing(self._owner, before, after, dockerfile), None) is None
                 # The new version needs all of it, if it takes its place.
                 and bool(store_with(self._owner, before).complete(before))
             )
@@ -94,7 +96,10 @@ def files_changed(owner: Identity, before: str, after: str, dockerfile: str | No
         return "other files"  # those of an old version may be gone
     paths = [entry.path for entry in entries if entry.type != FOLDER] or [entry.path for entry in entries]
     if not paths:
-        return ""
+        origin = origin_of(owner, after)
+        if origin == origin_of(owner, before):
+            return ""
+        return f"the same files, now from {origin.address if origin else 'an upload'}"
     named = [*map(shown, paths[:NAMED_MAX]), *([".."] if len(paths) > NAMED_MAX else [])]
     return f"{len(paths)} {'file' if len(paths) == 1 else 'files'}: {', '.join(named)}"
 

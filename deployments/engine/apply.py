@@ -27,7 +27,7 @@ from deployments.rules.outcomes import outcome_of
 from deployments.rules.states import Desired, Status
 from deployments.services.series import series_wake
 from deployments.services.stop import ADVANCE, stop_ask
-from deployments.services.succession import succession_given_up
+from deployments.services.succession import hook_pass_on, succession_given_up
 from deployments.services.timeline import announce, record
 from deployments.version.selectors import ensemble_in
 from node.logger.rules.spans import happened
@@ -158,6 +158,7 @@ def _stop_predecessors(deployment: Deployment, facts: Facts, why: str, now: date
         instances.stop(old, old.instances.all(), Desired.RETIRE, f"replaced by {deployment.pk[:8]}", now)
         kept_drop(deployment_id=old.pk)
         record(deployment, EventKind.NOTICE, f"stopping {running[old.pk]}: {why}", stopped=old.pk)
+    hook_pass_on(deployment, running)
     # A deadline must not end it between the stop of the former version and its own start.
     _store(
         deployment,

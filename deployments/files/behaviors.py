@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import base64
 import os
-from dataclasses import replace
 
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.refusal import Refusal, not_found
@@ -23,15 +22,12 @@ from deployments.files.messages import (
     MissingParts,
     PartNames,
     Parts,
-    RepositoryRequest,
-    RepositoryResponse,
     ResultsRequest,
     ResultsResponse,
     Stored,
 )
-from deployments.files.services import fetch, results_left, results_source, store_of, store_with
+from deployments.files.services import results_left, results_source, store_of, store_with
 from deployments.formats.entries import BUNDLE_CHUNK_BYTES
-from deployments.formats.repository import Repository
 from deployments.models import Allocation, Part
 from deployments.remote.services.jobs import instance_of
 from deployments.rules import states
@@ -57,20 +53,6 @@ def files_complete(call: Call, request: BundleRequest) -> BundleResponse:
     """Check that an uploaded file or folder is complete, so that ensembles can use it."""
     found = store_of(call.invoker).complete(request.bundle)
     return BundleResponse(bundle=request.bundle, type=found.type, entries=found.entries, size=found.size)
-
-
-@behavior("/dms/node/deployment/files/git", request=RepositoryRequest, response=RepositoryResponse)
-def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
-    """Fetch the files of a Git repository for the caller. This may take a minute."""
-    found = fetch(call.invoker, replace(Repository.parse(request.address), dockerfile=request.dockerfile))
-    return RepositoryResponse(
-        bundle=found.bundle.digest,
-        type=found.bundle.type,
-        entries=found.bundle.entries,
-        size=found.bundle.size,
-        commit=found.commit,
-        left_out=list(found.left_out),
-    )
 
 
 @behavior("/dms/ensemble/{id}/files", request=JobPartsRequest, response=Parts)

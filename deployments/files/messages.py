@@ -76,7 +76,7 @@ class BundleResponse(Message):
 
 
 class RepositoryRequest(Message):
-    """The address of a public Git repository."""
+    """The address of a Git repository. A private one needs the caller's secret `git.HOST`."""
 
     address: str = Field(
         alias="Address",

@@ -18,11 +18,12 @@ from capabilities.rules.refusal import Reason, Refusal
 from deployments.allocation.services.kept import startable_deployments
 from deployments.ensemble.members.container import bundles_of, downloads_of
 from deployments.ensemble.model import Ensemble
+from deployments.formats.bundle import Bundle
 from deployments.formats.entries import FOLDER, LINK, text_of
 from deployments.formats.ignore import Ignored
 from deployments.formats.repository import Repository
 from deployments.formats.results import Left
-from deployments.models import Allocation, Array, Version, VmImage
+from deployments.models import Allocation, Array, Hook, Version, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules.events import EventKind
 from deployments.rules.states import ArrayState
@@ -51,6 +52,14 @@ def store_with(owner: Identity, digest: str) -> FileStore:
     """Return the store that has a bundle for an owner: their own, or the shared one."""
     own, shared = store_of(owner), shared_store()
     return shared if not own.has(digest) and shared.has(digest) else own
+
+
+def origin_of(owner: Identity, digest: str) -> Repository | None:
+    """Return the repository from which a bundle says that it comes; None for an upload, and for one that is gone."""
+    try:
+        return Bundle.parse(store_with(owner, digest).read(digest)).origin
+    except Refusal:
+        return None
 
 
 def ignored_by_build(store: FileStore, digest: str, dockerfile: str) -> Ignored:
@@ -128,9 +137,11 @@ def files_in_use() -> set[str]:
     named = VmImage.objects.exclude(bundle="").values_list("bundle", flat=True)
     deployments = startable_deployments()
     earlier = {one for _, spec in earlier_in_use(deployments) for one in _files(spec.execution.params)}
+    # A hook starts an ended deployment again, and finds its repositories in its files.
+    hooked = _files_of(Version.objects.filter(pk__in=Hook.objects.values("deployment__version")))
     # The tasks of an array that are not done may run, also long after its end.
     arrays = Array.objects.exclude(state=ArrayState.COMPLETED)
-    return _files_of(versions_in_use(deployments)) | _files_of(arrays) | earlier | set(named)
+    return _files_of(versions_in_use(deployments)) | _files_of(arrays) | earlier | hooked | set(named)
 
 
 def files_kept() -> set[str]:

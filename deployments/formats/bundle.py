@@ -12,11 +12,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
-from typing import Final
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import Any, Final
 
 from blake3 import blake3
 
+from capabilities.rules.refusal import Refusal
 from deployments.formats.entries import (
     BUNDLE_CHUNK_BYTES,
     FILE,
@@ -27,6 +29,7 @@ from deployments.formats.entries import (
     checked,
     is_digest,
 )
+from deployments.formats.repository import Repository
 
 # A request names at most so many chunks. With their digests it stays far below 1 MiB.
 ASKED_MAX: Final = 4_000
@@ -43,16 +46,19 @@ Reads = Callable[[str], bytes]
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """The first document of a bundle."""
+    """The first document of a bundle. `origin` is the repository from which the site has fetched it."""
 
     type: str
     entries: int
     size: int
     list: tuple[str, ...]
+    origin: Repository | None = None
 
     def document(self) -> bytes:
         """Return its bytes, whose hash is the digest of the bundle."""
         body = {"type": self.type, "entries": self.entries, "bytes": self.size, "list": self.list}
+        if self.origin is not None:
+            body["git"] = {"address": self.origin.address, "dockerfile": self.origin.dockerfile}
         return json.dumps({"V1": body}, separators=(",", ":")).encode()
 
     @property
@@ -65,7 +71,7 @@ class Bundle:
         """Return the bundle of a document; raise Unfit if it is none."""
         try:
             body = json.loads(data)["V1"]
-            found = cls(body["type"], body["entries"], body["bytes"], tuple(body["list"]))
+            found = cls(body["type"], body["entries"], body["bytes"], tuple(body["list"]), _origin(body))
             numbers = all(type(one) is int and 0 <= one <= SIZE_MAX for one in (found.entries, found.size))
             if not numbers or found.type not in (FILE, FOLDER) or not all(map(is_digest, found.list)):
                 raise ValueError("a member has an invalid value")
@@ -84,6 +90,15 @@ class Bundle:
             yield entry
         if (count, size) != (self.entries, self.size):
             raise Unfit("the list of entries does not match the bundle")
+
+
+def _origin(body: Any) -> Repository | None:
+    """Return the repository of a document. The files are of use without it, so an unreadable one counts as none."""
+    match body:
+        case {"git": {"address": str(address), "dockerfile": str() | None as dockerfile}}:
+            with suppress(Refusal):
+                return replace(Repository.parse(address), dockerfile=dockerfile)
+    return None
 
 
 def digest_of(data: bytes) -> str:

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, Final
 from urllib.parse import urlsplit
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 
 ADDRESS_MAX: Final = 2_000
 _ADDRESS: Final = re.compile(r"[a-z+]+://|git@|github\.com/", re.IGNORECASE)
+# No underline, which stands for the colon and the slashes in the name of a secret.
+_HOST: Final = re.compile(r"[a-z0-9.-]+(?::[0-9]+)?")
 
 
 def is_address(text: str) -> bool:
@@ -22,15 +25,40 @@ def is_address(text: str) -> bool:
 class Repository:
     """A repository with a branch, tag or commit (empty: its own default), and a folder in it (empty: all).
 
-    With a `dockerfile`, only the files for its build are wanted; an inline one has an empty path.
+    With a `dockerfile`, only the files for its build are wanted; an inline one has an empty path. `login` is the
+    value of a secret, `USER:TOKEN` or `TOKEN`, for a server that asks for one.
     """
 
-    HINT: ClassVar = "write https://HOST/PATH.git#BRANCH:FOLDER; the repository must be public"
+    HINT: ClassVar = "write https://HOST/PATH.git#BRANCH:FOLDER, without a name or a password"
 
     url: str
     ref: str = ""
     folder: str = ""
     dockerfile: str | None = None
+    login: bytes = field(default=b"", repr=False, compare=False)
+
+    @property
+    def address(self) -> str:
+        """The text that `parse` reads."""
+        place = f"{self.ref}:{self.folder}" if self.folder else self.ref
+        return f"{self.url}#{place}" if place else self.url
+
+    @property
+    def secrets(self) -> list[str]:
+        """The names of the secrets that may hold its login: first that of the repository, last that of the host."""
+        parts = urlsplit(self.url)
+        if not _HOST.fullmatch(host := parts.netloc.lower()):
+            return []
+        path = parts.path.removesuffix(".git").split("/")
+        steps = [f"git.{host.replace(':', '_')}", *filter(None, path)]
+        return ["__".join(steps[:count]) for count in range(len(steps), 0, -1)]
+
+    @property
+    def login_hint(self) -> str:
+        """Advice for a repository that its server does not show."""
+        if not self.secrets:
+            return self.HINT
+        return f"check the address; a private repository needs a token: {DMS} secret set {self.secrets[-1]}"
 
     @classmethod
     def parse(cls, text: str) -> Repository:

@@ -24,7 +24,7 @@ from deployments.models.sharing import Sharing
 from deployments.models.subnet import Router, Subnet
 from deployments.models.transfer import Transfer, VolumeBackup
 from deployments.models.usage import UsageHour
-from deployments.models.version import Update, Version
+from deployments.models.version import Hook, HookCall, Update, Version
 from deployments.models.vm import VmImage
 
 __all__ = [
@@ -47,6 +47,8 @@ __all__ = [
     "Deployment",
     "DeploymentEvent",
     "ExecSession",
+    "Hook",
+    "HookCall",
     "Job",
     "LendingPause",
     "OwnMachinesRule",

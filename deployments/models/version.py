@@ -1,4 +1,4 @@
-"""The models of versions, and of the updates that lead from one to another."""
+"""The models of versions, of the updates that lead from one to another, and of the hooks that ask for the next one."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from typing import Any
 from django.db import models
 from django.utils import timezone
 
+from capabilities.audit.recorder import Recorded
+from capabilities.models import Identity
 from deployments.rules.states import UpdateState, choices_of
 
 
@@ -86,3 +88,66 @@ class Update(models.Model):
 
     def __str__(self) -> str:
         return f"update to {self.version}"
+
+
+class Hook(Recorded):
+    """The secret address that applies a deployment again. It counts while its maker may change the deployment."""
+
+    not_recorded = ("digest", "repositories")
+
+    deployment = models.OneToOneField("deployments.Deployment", on_delete=models.CASCADE, related_name="+")
+    maker = models.ForeignKey(
+        Identity, on_delete=models.CASCADE, related_name="+", help_text="The person who got the address."
+    )
+    digest = models.CharField(max_length=64, unique=True, editable=False, help_text="That of the secret.")
+    pull = models.BooleanField(default=True, help_text="It asks registries whether tags have moved.")
+    repositories = models.JSONField(
+        default=list, blank=True, help_text="The addresses for which it may use its maker's logins."
+    )
+    created_at = models.DateTimeField(default=timezone.now, editable=False)
+    expires_at = models.DateTimeField(
+        null=True, blank=True, help_text="The end of the API token with which it was made."
+    )
+
+    class Meta:
+        ordering = ["-created_at"]
+
+    def __str__(self) -> str:
+        return f"hook of {self.deployment_id[:8]}"
+
+
+class HookCall(models.Model):
+    """One request to a hook.
+
+    waiting -> applying -> applied | unchanged | failed, or back to waiting for another try. A request that
+    asks for nothing is `ignored` from the start, and one to a hook that does not count is `failed`.
+    """
+
+    class State(models.TextChoices):
+        """The progress of a call."""
+
+        WAITING = "waiting"
+        APPLYING = "applying"
+        APPLIED = "applied"
+        UNCHANGED = "unchanged"
+        IGNORED = "ignored"
+        FAILED = "failed"
+
+    hook = models.ForeignKey(Hook, on_delete=models.CASCADE, related_name="calls")
+    at = models.DateTimeField(default=timezone.now, editable=False)
+    event = models.CharField(max_length=160, help_text="The sender and its cause, in words.")
+    delivery = models.CharField(max_length=64, blank=True, help_text="The sender's id, which a repeat keeps.")
+    remote_addr = models.CharField(max_length=64, blank=True)
+    state = models.CharField(max_length=10, choices=State.choices, default=State.WAITING)
+    due_at = models.DateTimeField(
+        null=True, blank=True, db_index=True, help_text="The time of its next try; empty when it is settled."
+    )
+    tries = models.PositiveSmallIntegerField(default=0)
+    version = models.PositiveIntegerField(null=True, blank=True, help_text="The version that it has made.")
+    reason = models.TextField(blank=True)
+
+    class Meta:
+        ordering = ["-id"]
+
+    def __str__(self) -> str:
+        return self.event

@@ -67,6 +67,10 @@ _MANAGE = (
     "/dms/node/deployment/start",
     "/dms/node/deployment/update",  # `deployments/change/rights.py` limits what the version may use
     "/dms/node/deployment/update/cancel",
+    "/dms/node/deployment/update/hook/info",
+    "/dms/node/deployment/update/hook/new",
+    "/dms/node/deployment/update/hook/remove",
+    "/dms/node/deployment/update/hook/renew",
     "/dms/node/deployment/update/plan",
     "/dms/node/deployment/update/promote",
     "/dms/node/deployment/update/rollback",

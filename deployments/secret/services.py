@@ -20,6 +20,7 @@ from capabilities.models import Identity, Team
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from capabilities.services import bound_to
 from deployments.ensemble.members.build import DOCKERFILE, DOCKERFILE_MAX_BYTES
 from deployments.ensemble.members.container import BUILD, CONTEXT
 from deployments.ensemble.model import Ensemble
@@ -34,6 +35,7 @@ from deployments.ensemble.secrets import (
     texts_in,
 )
 from deployments.files.services import store_of
+from deployments.formats.repository import Repository
 from deployments.models import Allocation, AllocationSecrets, Secret
 from deployments.secret.rules.masking import NOTHING, Covers, stand_ins
 from deployments.secret.rules.registries import host_in, login_name, registries_in, registry_of
@@ -171,6 +173,13 @@ def login_of(owner: Identity, image: str) -> dict[str, Any]:
     if name not in usable_by(owner).found:
         return {}
     return filled({LOGIN: {MEMBER: name}}, {name: values_of(owner, [name])[name].data})
+
+
+def with_git_login(person: Identity, repository: Repository) -> Repository:
+    """Return a repository with the login that a person has for it. A token for one deployment gets none."""
+    usable = {} if bound_to(person) else usable_by(person).found
+    name = next((one for one in repository.secrets if one in usable), None)
+    return replace(repository, login=values_of(person, [name])[name].data.strip()) if name else repository
 
 
 def secrets_missing(owner: Identity, named: Mapping[str, Collection[str]]) -> list[Reason]:

@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
-from deployments.models import Deployment
+from deployments.models import Deployment, Hook
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.selectors import lacks_on, last_in_charge, visible_to
@@ -60,6 +60,14 @@ def succession_given_up(new: Deployment, predecessors: Collection[str]) -> None:
     for old in Deployment.objects.filter(pk__in=predecessors):
         record(old, EventKind.NOTICE, f"{new.pk[:8]} has ended without replacing it", successor=new.pk)
         announce(old)
+
+
+def hook_pass_on(new: Deployment, predecessors: Collection[str]) -> None:
+    """Give a deployment that takes over the newest hook of its predecessors, unless it has one."""
+    hook = Hook.objects.filter(deployment__in=predecessors).first()
+    if hook is not None and not Hook.objects.filter(deployment=new).exists():
+        Hook.objects.filter(pk=hook.pk).update(deployment=new)
+        record(new, EventKind.NOTICE, "the hook of the former version now applies this one")
 
 
 def successors_of(old: Deployment, identity: Identity, path: str) -> list[Deployment]:

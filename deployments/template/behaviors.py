@@ -13,7 +13,7 @@ from node.actors.rules.message import Empty, Message
 
 
 class TemplateAddRequest(Message):
-    """A public Git repository with templates."""
+    """A Git repository with templates."""
 
     address: str = Field(
         alias="Address", max_length=ADDRESS_MAX, description="https://HOST/PATH.git#BRANCH:FOLDER"
@@ -55,7 +55,7 @@ def template_list(call: Call, request: Empty) -> TemplateListResponse:
 @behavior("/dms/node/template/add", request=TemplateAddRequest, response=TemplateSource, changes=True)
 def template_add(call: Call, request: TemplateAddRequest) -> TemplateSource:
     """Offer the templates of a Git repository on the page "New deployment", or bring them up to date."""
-    return _answer(source_add(settings.DMS_HOME.path(OWN), request.address))
+    return _answer(source_add(settings.DMS_HOME.path(OWN), request.address, call.invoker))
 
 
 @behavior("/dms/node/template/remove", request=TemplateRemoveRequest, response=TemplateSource, changes=True)

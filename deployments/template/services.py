@@ -12,10 +12,12 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from capabilities.models import Identity
 from capabilities.rules.refusal import Reason, Refusal, not_found
 from deployments.files.services import fetch, shared_store
 from deployments.formats.entries import FILE
 from deployments.formats.repository import Repository
+from deployments.secret.services import with_git_login
 from deployments.template.library import FORM, SIZE_MAX, read_template
 from node.selectors import host_node
 
@@ -42,15 +44,15 @@ def sources(own: Path) -> Iterator[Source]:
         yield Source(file.parent.name, found["address"], found["commit"], *_checked(file.parent))
 
 
-def source_add(own: Path, address: str) -> Source:
-    """Take the templates of a repository, or its newest ones if the site has it already."""
+def source_add(own: Path, address: str, by: Identity | None = None) -> Source:
+    """Take the templates of a repository, or its newest ones if the site has it already, with the login of `by`."""
     repository = Repository.parse(address)
     name = repository.url.removesuffix("/.git").rpartition("/")[2].removesuffix(".git")
     if not _NAME.fullmatch(name):
         raise Refusal("invalid_address", f"{name[:80]!r} is no name for a folder", hint=Repository.HINT)
     if (own / name).exists() and not (own / name / SOURCE).exists():
         raise Refusal("name_taken", f"the site has a folder {name} with templates of its own", status=409)
-    found = fetch(host_node().identity, repository)
+    found = fetch(host_node().identity, with_git_login(by, repository) if by else repository)
     own.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=own, prefix=".new-") as made:
         folder = Path(made) / name

@@ -94,6 +94,7 @@ VERBS: dict[str, tuple[str, str]] = {
     "history": ("dmsweb.cli.change.versions:history", "List the versions of a deployment, or compare two."),
     "rollback": ("dmsweb.cli.change.versions:rollback", "Go back to an earlier version."),
     "scale": ("dmsweb.cli.change.scale:scale", "Give services other numbers of copies."),
+    "hook": ("dmsweb.cli.change.hook:hook", "Apply a deployment again when a secret address is called."),
     "promote": ("dmsweb.cli.change.versions:promote", "Let an update go on beyond its canaries."),
     "move": ("dmsweb.cli.change.move:move", "Move a deployment with its volumes to another node or site."),
     "ask-above": (
@@ -232,7 +233,7 @@ VERBS: dict[str, tuple[str, str]] = {
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
     "Deploy": "run deploy array compose plan ask-above validate translate vm",
-    "Change": "apply history rollback scale promote move",
+    "Change": "apply history rollback scale promote move hook",
     "Look": "ps ls get show inspect logs wait stats subnet top queue notice",
     "Control": "stop start restart share cancel shutdown delete rm prune",
     "Use what runs": "exec cp open publish service-token forward connect disconnect",

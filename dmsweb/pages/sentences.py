@@ -118,6 +118,9 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/deployment/update": "change {EnsembleID:deployment}",
     "/dms/node/deployment/update/cancel": "cancel the update of {ID:deployment}",
     "/dms/node/deployment/update/promote": "promote the update of {ID:deployment}",
+    "/dms/node/deployment/update/hook/new": "create a hook for {ID:deployment}",
+    "/dms/node/deployment/update/hook/remove": "remove the hook of {ID:deployment}",
+    "/dms/node/deployment/update/hook/renew": "renew the hook of {ID:deployment}",
     "/dms/node/deployment/update/scale": "scale {ID:deployment}",
     "/dms/node/deployment/update/rollback": "roll {ID:deployment} back[ to version {To}]",
     "/dms/node/deployment/team": Either(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import subprocess
 import threading
@@ -22,11 +23,29 @@ def git(folder: Path, *words: str) -> str:
 
 
 @contextmanager
-def serving(folder: Path) -> Iterator[str]:
-    """Serve the repositories in a folder, and give the address of the folder."""
+def serving(
+    folder: Path, *, login: str = "", moved_to: str = "", seen: list[str] | None = None
+) -> Iterator[str]:
+    """Serve the repositories in a folder, and give the address of the folder.
+
+    The server demands `login`, and then redirects to the address `moved_to`. `seen` gets the login of each request.
+    """
 
     class Backend(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
+            given = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
+            if seen is not None:
+                seen.append(given)
+            if login and given != login:
+                self.send_error(401)
+            elif moved_to:
+                self.send_response(307)
+                self.send_header("Location", moved_to + self.path)
+                self.end_headers()
+            else:
+                self.answer()
+
+        def answer(self) -> None:
             path, _, query = self.path.partition("?")
             environment = os.environ | {
                 "GIT_PROJECT_ROOT": str(folder),
@@ -58,7 +77,7 @@ def serving(folder: Path) -> Iterator[str]:
             """Say nothing."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Backend)
-    thread = threading.Thread(target=server.serve_forever, daemon=True)
+    thread = threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True)
     thread.start()
     try:
         yield f"http://127.0.0.1:{server.server_address[1]}"

@@ -6,6 +6,7 @@ The site speaks to the server itself, because `git` would connect to any address
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 import subprocess
@@ -36,12 +37,13 @@ from deployments.formats.entries import (
 from deployments.formats.repository import Repository
 from node.machine.rules.quantities import show_bytes
 from workers.files.store import Store
-from workers.files.web import header, opened
+from workers.files.web import header, may_carry_login, opened
 
 SERVICE: Final = "git-upload-pack"
 COMMIT: Final = re.compile(r"[0-9a-f]{40}", re.ASCII)
 # The answer is a list of lines, each after its length in four hex digits. 0000 ends a list.
 HEAD, END, DATA, FAULT = 4, b"0000", 1, 3
+HIDDEN: Final = (401, 403, 404)
 MODES: Final = {"100644": 0o644, "100664": 0o644, "100755": 0o755}
 # Settings of the machine and of its users do not count, and nothing is fetched later.
 SHIELDED: Final = {
@@ -65,11 +67,11 @@ class Fetched:
 def fetched(store: Store, repository: Repository) -> Fetched:
     """Store the files that `repository` names. Raise Refusal if the server does not give them."""
     try:
-        commit = _commit(repository)
+        commit, login = _commit_and_login(repository)
         with tempfile.TemporaryDirectory(prefix="dms-git-") as folder:
             git = _Git(Path(folder))
             with (Path(folder) / "pack").open("w+b") as pack:
-                _pack(repository, commit, pack)
+                _pack(repository, commit, pack, login)
                 pack.seek(0)
                 git.run("index-pack", "--stdin", "--fix-thin", stdin=pack)
             return _stored(store, git, repository, commit)
@@ -77,11 +79,31 @@ def fetched(store: Store, repository: Repository) -> Fetched:
         raise _failed(repository, str(fault) or type(fault).__name__) from fault
 
 
-def _commit(repository: Repository) -> str:
-    """Ask the server for the commit that the branch or tag names."""
-    with opened(f"{repository.url}/info/refs?service={SERVICE}", {}) as answer:
+def _commit_and_login(repository: Repository) -> tuple[str, str]:
+    """Return the commit, and the Authorization header that the server has needed for it.
+
+    The first request has none, because servers refuse an expired token also for a public repository.
+    """
+    if commit := _commit(repository, ""):
+        return commit, ""
+    if not repository.login:
+        raise _failed(repository, "there is no public repository", repository.login_hint)
+    pair = repository.login if b":" in repository.login else b"git:" + repository.login
+    login = f"Basic {base64.b64encode(pair).decode()}"
+    if commit := _commit(repository, login):
+        return commit, login
+    if not may_carry_login(repository.url):
+        raise _failed(repository, "a login is not sent without encryption", "write https://")
+    raise _failed(repository, "the server shows no repository to the login", repository.login_hint)
+
+
+def _commit(repository: Repository, login: str) -> str:
+    """Ask the server for the commit that the branch or tag names; empty if it hides the repository, or has none."""
+    with opened(f"{repository.url}/info/refs?service={SERVICE}", {}, login=login) as answer:
+        if answer.status in HIDDEN:
+            return ""
         if answer.status != 200 or header(answer, "content-type") != f"application/x-{SERVICE}-advertisement":
-            raise _failed(repository, f"there is no public repository (the server answers {answer.status})")
+            raise _failed(repository, f"there is no repository (the server answers {answer.status})")
         known = {}
         for line in _lines(answer.iter_stream()):
             commit, _, name = line.partition(b"\0")[0].strip().partition(b" ")
@@ -95,7 +117,7 @@ def _commit(repository: Repository) -> str:
     return found
 
 
-def _pack(repository: Repository, commit: str, pack: IO[bytes]) -> None:
+def _pack(repository: Repository, commit: str, pack: IO[bytes], login: str) -> None:
     """Write the objects of one commit to `pack`, without those of earlier commits."""
     asked = [f"want {commit} side-band-64k ofs-delta no-progress agent=dmsweb\n", "deepen 1\n", "", "done\n"]
     body = b"".join(f"{len(line) + HEAD:04x}{line}".encode() if line else END for line in asked)
@@ -104,7 +126,7 @@ def _pack(repository: Repository, commit: str, pack: IO[bytes]) -> None:
         "Accept": f"application/x-{SERVICE}-result",
     }
     size = 0
-    with opened(f"{repository.url}/{SERVICE}", headers, body) as answer:
+    with opened(f"{repository.url}/{SERVICE}", headers, body, login=login) as answer:
         if answer.status != 200:
             raise _failed(repository, f"the server answers {answer.status}")
         for line in _lines(answer.iter_stream()):
@@ -218,11 +240,11 @@ def _stored(store: Store, git: _Git, repository: Repository, commit: str) -> Fet
                     outward.append(entry)
                 else:
                     left_out.append(unfit.detail)
-    bundle = _bundled(store, entries)
+    bundle = _bundled(store, entries, repository)
     if repository.dockerfile is not None:  # a node of an earlier release would put everything into the image
         ignored = ignored_by_build(store, bundle.digest, repository.dockerfile)
         kept = ignored.kept(sorted([*entries, *outward], key=lambda entry: entry.steps))
-        bundle = _bundled(store, _listed_apart(list(kept), set(outward)))
+        bundle = _bundled(store, _listed_apart(list(kept), set(outward)), repository)
     return Fetched(store.complete(bundle.digest), commit, tuple(left_out))
 
 
@@ -234,9 +256,9 @@ def _listed_apart(entries: list[Entry], outward: set[Entry]) -> list[Entry]:
     return [replace(one, links=tuple(links.get(one.steps, ()))) for one in entries if one not in outward]
 
 
-def _bundled(store: Store, entries: list[Entry]) -> Bundle:
+def _bundled(store: Store, entries: list[Entry], origin: Repository) -> Bundle:
     names = tuple(store.add(chunk) for chunk in pieces(entry.line() for entry in entries))
-    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names)
+    bundle = Bundle(FOLDER, len(entries), sum(entry.size for entry in entries), names, origin)
     store.add(bundle.document())
     return bundle
 
@@ -262,5 +284,7 @@ def _demand_size(repository: Repository, size: int) -> None:
         raise _failed(repository, f"it is larger than {most} (DMS_FILES_BESIDE_MAX_BYTES)")
 
 
-def _failed(repository: Repository, why: str) -> Refusal:
-    return Refusal("repository_failed", f"{repository.url}: {why}", status=422, hint=repository.HINT)
+def _failed(repository: Repository, why: str, hint: str = Repository.HINT) -> Refusal:
+    if token := repository.login.rpartition(b":")[2].decode("utf-8", "replace"):
+        why = why.replace(token, "***")  # these may be words of the server
+    return Refusal("repository_failed", f"{repository.url}: {why}", status=422, hint=hint)

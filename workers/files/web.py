@@ -40,6 +40,16 @@ def is_public(text: str) -> bool:
     return address.is_global and not address.is_multicast
 
 
+def _is_allowed(host: str) -> bool:
+    return host.lower() in map(str.strip, os.environ.get(ALLOWED_VARIABLE, "").lower().split(","))
+
+
+def may_carry_login(url: str) -> bool:
+    """Say whether a request may have a login: it is encrypted, or goes to a host that the node's owner has named."""
+    parts = urlsplit(url)
+    return parts.scheme == "https" or bool(parts.hostname and _is_allowed(parts.hostname))
+
+
 class Guarded(httpcore.SyncBackend):
     """Connects to the address that it has checked, so that a second answer of the name server changes nothing."""
 
@@ -57,10 +67,7 @@ class Guarded(httpcore.SyncBackend):
         except (OSError, UnicodeError) as fault:
             raise httpcore.ConnectError(f"the name {host} does not resolve: {fault}") from fault
         found = list(dict.fromkeys(str(row[4][0]) for row in rows))
-        allowed = os.environ.get(ALLOWED_VARIABLE, "").lower().split(",")
-        usable = (
-            found if host.lower() in map(str.strip, allowed) else [one for one in found if is_public(one)]
-        )
+        usable = found if _is_allowed(host) else [one for one in found if is_public(one)]
         if not usable:
             raise Refusal(
                 "private_address",
@@ -77,11 +84,19 @@ class Guarded(httpcore.SyncBackend):
 
 
 @contextmanager
-def opened(url: str, headers: Mapping[str, str], body: bytes | None = None) -> Iterator[httpcore.Response]:
-    """Give the answer to a GET request, or to a POST of `body`, after all redirections. It is not read yet."""
+def opened(
+    url: str, headers: Mapping[str, str], body: bytes | None = None, *, login: str = ""
+) -> Iterator[httpcore.Response]:
+    """Give the answer to a GET request, or to a POST of `body`, after all redirections. It is not read yet.
+
+    `login` is an Authorization header. Only the host and port of `url` get it.
+    """
+    server = urlsplit(url).netloc.lower()
     with httpcore.ConnectionPool(ssl_context=ssl.create_default_context(), network_backend=Guarded()) as pool:
         for _ in range(REDIRECTIONS_MAX):
             asked = [("User-Agent", "dmsweb"), *headers.items()]
+            if login and urlsplit(url).netloc.lower() == server and may_carry_login(url):
+                asked.append(("Authorization", login))
             method = "GET" if body is None else "POST"
             with pool.stream(
                 method, url, headers=asked, content=body, extensions={"timeout": TIMEOUTS, "trace": traced}

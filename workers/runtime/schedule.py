@@ -36,6 +36,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "news": every("workers.tasks.monitor.news", NUMBERS.notice_news_s, "monitor"),
     "troubles": every("workers.tasks.monitor.troubles", NUMBERS.notice_troubles_s, "monitor"),
     "clients": every("workers.tasks.monitor.clients", NUMBERS.clients_look_s, "monitor"),
+    "hooks": every("workers.tasks.orchestrate.hooks", NUMBERS.hook_sweep_s, "network"),
     "retention": every("workers.tasks.monitor.retention", NUMBERS.retention_sweep_s, "monitor"),
     "purge-nonces": every("workers.tasks.monitor.purge_nonces", NUMBERS.nonce_purge_s, "monitor"),
     "arrays": every("workers.tasks.orchestrate.arrays", NUMBERS.sweep_pending_s, "orchestrator"),

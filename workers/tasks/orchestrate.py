@@ -1,4 +1,4 @@
-"""Tasks of the orchestrator: advance a deployment, use resources that have become free, and feed arrays."""
+"""Tasks of the orchestrator: advance a deployment, use free resources, and make the runs and versions that are due."""
 
 from __future__ import annotations
 
@@ -7,17 +7,23 @@ from uuid import UUID
 from celery import shared_task
 from django.utils import timezone
 
+from capabilities.rules.numbers import NUMBERS
 from deployments.array.feeding import array_feed
 from deployments.engine.advance import deployment_advance
 from deployments.engine.freed_resources import freed_elsewhere, resources_freed
-from deployments.models import Array
+from deployments.hook.applying import hook_apply, hooks_due
+from deployments.hook.calls import APPLY
+from deployments.models import Array, Hook
 from deployments.rules.states import ArrayState
 from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node
+from node.wake import NETWORK
 from workers.remote.results import awaited
 from workers.runtime.alone import alone
-from workers.runtime.pool import STEPS, send_once
+from workers.runtime.pool import STEPS, Lane, holder_in, send_once
+
+HOOKS = Lane("hooks", NUMBERS.git_fetches_at_once)
 
 
 @shared_task
@@ -59,3 +65,19 @@ def arrays() -> None:
     """Feed every running array: a pause may be over, a machine lost, or a wake-up missing."""
     for key in Array.objects.filter(state=ArrayState.RUNNING).values_list("pk", flat=True):
         send_once(FEED, key, queue="orchestrator")
+
+
+@shared_task
+@HOOKS(holder_in(Hook, "maker_id"))
+@alone
+def hook(hook_id: int) -> None:
+    """Apply the deployment of a hook once for all calls that wait."""
+    hook_apply(hook_id)
+
+
+@shared_task
+@alone
+def hooks() -> None:
+    """Send the hooks whose calls have waited for an update, for their next try, or for a lost message."""
+    for key in hooks_due(timezone.now()):
+        send_once(APPLY, key, queue=NETWORK)

@@ -9,6 +9,7 @@ from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
 from django.urls import reverse
+from django.utils import timezone
 from django.views.decorators.csrf import ensure_csrf_cookie
 from django.views.decorators.http import require_http_methods, require_safe
 
@@ -19,6 +20,8 @@ from deployments.browse.services import Place
 from deployments.browse.views import files_page
 from deployments.consent.views import banner_of
 from deployments.exec.services import EXEC
+from deployments.hook.behaviors import hook_info
+from deployments.hook.selectors import may_have_hook
 from deployments.models import Deployment
 from deployments.notice.watching import look_note
 from deployments.pages.allowances import lacking_in, names_allowance
@@ -36,6 +39,7 @@ from node.selectors import SEES_PEERS
 
 # The tabs whose pages fetch only their head again: each request of theirs would reach into a container or plan.
 APART = ("terminal", "files", "change", "settings")
+HOOK_CALLS_SHOWN = 20
 
 
 def head_of(request: HttpRequest, pk: str, tab: str, *paths: str, alone: bool = False) -> Head:
@@ -102,8 +106,16 @@ def usage(request: HttpRequest, pk: str) -> HttpResponse:
 @require_safe
 @login_required
 def settings(request: HttpRequest, pk: str) -> HttpResponse:
-    """Show who may use the deployment, its text, and the ways to move, copy and end it."""
-    return show_tab(head_of(request, pk, "settings"), "settings")
+    """Show who may use the deployment, its hook, its text, and the ways to move, copy and end it."""
+    return show_settings(head_of(request, pk, "settings"))
+
+
+def show_settings(head: Head, hook_address: str = "") -> HttpResponse:
+    """Render the tab Settings, with the address of a hook that has just got one."""
+    deployment = head.deployment
+    hooked = head.may.change and may_have_hook(deployment)
+    info = hook_info(deployment, timezone.now(), HOOK_CALLS_SHOWN) if hooked else None
+    return show_tab(head, "settings", hooked=info, hook_address=hook_address)
 
 
 @require_safe

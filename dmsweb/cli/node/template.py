@@ -14,7 +14,7 @@ from dmsweb.cli.files.repository import FETCH_S
 template = verbs("template", help="Add templates for new deployments from Git repositories.")
 
 
-@verb("add", help="Add the templates of a public repository, or bring them up to date.", group=template)
+@verb("add", help="Add the templates of a repository, or bring them up to date.", group=template)
 @click.argument("address", metavar="https://HOST/PATH.git[#BRANCH[:FOLDER]]")
 def add(session: Session, address: str) -> None:
     """Invoke /dms/node/template/add."""

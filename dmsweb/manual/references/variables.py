@@ -94,6 +94,7 @@ GROUPS: dict[str, list[Variable]] = {
             "DMS_DOWNLOAD_HOSTS",
             "private hosts for [downloads](files.md#from-the-web) and webhooks, separated by commas",
         ),
+        V("DMS_HOOK_CALLS_BURST", "calls that one [hook](hooks.md) takes at once"),
         V(
             "DMS_PRIVATE_SUBNETS",
             "the range for the [networks](container-networks.md#subnets) of deployments",

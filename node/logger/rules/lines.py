@@ -23,6 +23,7 @@ HIDDEN: Final = "(hidden)"
 PATHS: Final = (
     "/login/link/",
     "/invited/",
+    "/hooks/",
     "/account/password/reset/key/",
     "/account/email/confirm/",
     "/ws/exec/",

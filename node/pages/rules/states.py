@@ -67,6 +67,11 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Replaced, with a gap", "alert-triangle", "orange", ()),
     ("Removed", "minus", "red", ()),
     ("Done", "circle-check", "green", ()),
+    # Calls of hooks.
+    ("Applying", "loader-2", "blue", ()),
+    ("Applied", "circle-check", "green", ()),
+    ("No change", "check", "grey", ("unchanged",)),
+    ("Ignored", "circle-dashed", "grey", ()),
     # Machines, and what they hold.
     ("Ready", "circle-check", "green", ()),
     ("Lending", "circle-check", "green", ()),

@@ -57,6 +57,8 @@ V: /dms/node/allocation/inbox/logs /dms/node/allocation/inbox/stats
 D: /dms/node/deployment/share /dms/node/deployment/run
 D: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 D: /dms/node/deployment/update/scale
+D: /dms/node/deployment/update/hook/info /dms/node/deployment/update/hook/new
+D: /dms/node/deployment/update/hook/remove /dms/node/deployment/update/hook/renew
 D: /dms/node/deployment/move
 D: /dms/node/deployment/array/new /dms/node/deployment/array/cancel /dms/node/deployment/array/retry
 D: /dms/node/deployment/array/delete
@@ -171,6 +173,9 @@ TEAM_V: deployments/<owner:owner>/<str:name>/logs/ deployments/<owner:owner>/<st
 TEAM_V: deployments/<owner:owner>/<str:name>/usage/ deployments/<owner:owner>/<str:name>/settings/
 TEAM_V: deployments/<owner:owner>/<str:name>/details/ deployments/<str:pk>/logs/ deployments/<str:pk>/usage/
 TEAM_V: deployments/<str:pk>/network/ deployments/<owner:owner>/<str:name>/network/
+TEAM_V: deployments/<str:pk>/hook/
+TEAM_D: POST:deployments/<str:pk>/hook/
+EVERYBODY: hooks/<str:secret> POST:hooks/<str:secret>
 TEAM_V: POST:deployments/<str:pk>/connect/ POST:deployments/<str:pk>/disconnect/
 TEAM_V: deployments/<str:pk>/settings/ deployments/<str:pk>/details/ deployments/<str:pk>/head/
 TEAM_D: deployments/<owner:owner>/<str:name>/terminal/ deployments/<owner:owner>/<str:name>/files/
@@ -338,6 +343,10 @@ MANAGE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/cancel/
 SEE: POST:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/difference/
 MANAGE: /dms/node/deployment/update/plan /dms/node/deployment/update/rollback
 MANAGE: /dms/node/deployment/update/scale
+MANAGE: /dms/node/deployment/update/hook/info /dms/node/deployment/update/hook/new
+MANAGE: /dms/node/deployment/update/hook/remove /dms/node/deployment/update/hook/renew
+MANAGE: POST:deployments/<str:pk>/hook/
+SEE: deployments/<str:pk>/hook/
 MANAGE: /dms/node/deployment/update /dms/node/deployment/update/cancel /dms/node/deployment/update/promote
 OWNER: /dms/node/deployment/run
 OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reservations/ api/v1/secrets/

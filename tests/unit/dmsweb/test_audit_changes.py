@@ -57,6 +57,7 @@ NOT_RECORDED = {
         "bidrequest",
         "deploymentevent",
         "execsession",
+        "hookcall",
         "job",
         "part",
         "version",

@@ -76,7 +76,9 @@ def test_a_commit_becomes_a_bundle(address: str, tmp_path: Path) -> None:
         "module is a repository of its own",
         "the link 'outside' leads out of the folder, to '/etc/passwd'",
     )
-    assert fetched(store, Repository.parse(f"{address}#{found.commit}")).bundle.digest == digest
+    assert fetched(store, Repository.parse(address)).bundle.digest == digest
+    pinned = fetched(store, Repository.parse(f"{address}#{found.commit}")).bundle
+    assert (pinned.list, pinned.origin) == (found.bundle.list, Repository(address, found.commit))
 
 
 def test_a_tag_and_a_folder_are_named_behind_the_address(address: str, tmp_path: Path) -> None:

@@ -48,6 +48,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "history": Page("Versions", "deployment-versions", of_deployment=True),
     "cancel": Page("Cancel the update", "deployment", of_deployment=True),
     "promote": Page("Promote", "deployment", of_deployment=True),
+    "hook": Page("Hook", "deployment-settings", of_deployment=True),
     "publish": Page("Publish", "deployment-settings", of_deployment=True),
     **_each(Page("Network", "deployment-network", of_deployment=True), "subnet", "connect", "disconnect"),
     "start": _button("start"),

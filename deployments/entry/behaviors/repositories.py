@@ -1,0 +1,26 @@
+"""The behavior that fetches a Git repository, with the caller's login for it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from deployments.files.messages import RepositoryRequest, RepositoryResponse
+from deployments.files.services import fetch
+from deployments.formats.repository import Repository
+from deployments.secret.services import with_git_login
+from node.actors.registry import Call, behavior
+
+
+@behavior("/dms/node/deployment/files/git", request=RepositoryRequest, response=RepositoryResponse)
+def files_git(call: Call, request: RepositoryRequest) -> RepositoryResponse:
+    """Fetch the files of a Git repository for the caller. This may take a minute."""
+    repository = replace(Repository.parse(request.address), dockerfile=request.dockerfile)
+    found = fetch(call.invoker, with_git_login(call.invoker, repository))
+    return RepositoryResponse(
+        bundle=found.bundle.digest,
+        type=found.bundle.type,
+        entries=found.bundle.entries,
+        size=found.bundle.size,
+        commit=found.commit,
+        left_out=list(found.left_out),
+    )

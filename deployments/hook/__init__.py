@@ -1,0 +1,1 @@
+"""Hooks: secret addresses that apply a deployment again, with fresh images and files."""

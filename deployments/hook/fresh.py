@@ -1,0 +1,65 @@
+"""The next version of a hook's deployment: the wanted one, with the newest commits and images."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from capabilities.rules.refusal import Refusal
+from deployments.change.services import Change, change_of
+from deployments.content.services import Counts
+from deployments.ensemble.members.container import BUILD, BUNDLE, CONTEXT, FILES
+from deployments.ensemble.model import AllocationSpec
+from deployments.files.services import fetch
+from deployments.formats.repository import Repository
+from deployments.hook.selectors import origins_of, renewal
+from deployments.models import Hook
+from deployments.outside import Fetched
+from deployments.secret.services import with_git_login
+from deployments.version.selectors import ensemble_in
+
+
+def change_fresh(hook: Hook) -> tuple[Change, list[str]]:
+    """Return the change, and the commits of its repositories. Raise Refusal if a server does not answer.
+
+    It begins with the stored ensemble, because the text lacks what the site has added, such as a limit of time.
+    """
+    deployment = hook.deployment
+    fetched = {old: _fetched(hook, origin) for old, origin in origins_of(deployment).items()}
+    digests = {old: new.bundle.digest for old, new in fetched.items()}
+    source, wanted = deployment.source, ensemble_in(deployment.version_id)
+    for old, new in digests.items():
+        source = source.replace(old, new)
+    specs = {name: _as_written(spec, source, digests) for name, spec in wanted.allocations.items()}
+    counts = Counts.TAGS if hook.pull else Counts.SECRETS
+    change = change_of(
+        deployment, hook.maker, replace(wanted, allocations=specs), source=source, counts=counts
+    )
+    return change, list(dict.fromkeys(one.commit for one in fetched.values()))
+
+
+def _fetched(hook: Hook, origin: Repository) -> Fetched:
+    """Fetch a repository. Colleagues may write any origin into a version, so only known ones get the maker's login."""
+    private = with_git_login(hook.maker, origin)
+    if origin.address in hook.repositories or not private.login:
+        return fetch(hook.maker, private)
+    try:
+        return fetch(hook.maker, origin)
+    except Refusal as refusal:
+        detail = f"{refusal.detail}; the hook is older than this address, and uses no login for it"
+        raise Refusal(refusal.code, detail, status=refusal.status, hint=renewal(hook.deployment)) from None
+
+
+def _as_written(spec: AllocationSpec, source: str, digests: Mapping[str, str]) -> AllocationSpec:
+    """Return an allocation with the new files, and with its tag in place of an image that the site has pinned."""
+    params = dict(spec.execution.params)
+    if files := params.get(FILES):
+        params[FILES] = [
+            {**file, BUNDLE: digests[file[BUNDLE]]} if file.get(BUNDLE) in digests else file for file in files
+        ]
+    if build := params.get(BUILD):
+        params[BUILD] = {**build, CONTEXT: digests.get(build[CONTEXT], build[CONTEXT])}
+    tag, _, pin = str(params.get("image") or "").partition("@")
+    if pin and pin not in source:
+        params["image"] = tag
+    return spec.with_params(params)

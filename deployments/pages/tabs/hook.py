@@ -1,0 +1,33 @@
+"""The form that creates, renews and removes the hook of a deployment."""
+
+from __future__ import annotations
+
+from django.contrib import messages
+from django.contrib.auth.decorators import login_required
+from django.http import HttpRequest, HttpResponse
+from django.shortcuts import redirect
+from django.views.decorators.cache import never_cache
+from django.views.decorators.http import require_http_methods
+
+from deployments.hook.selectors import HOOK
+from deployments.pages.tabs.views import head_of, show_settings
+from node.pages.requests import invoke, refusals_told
+
+
+@never_cache
+@require_http_methods(["GET", "HEAD", "POST"])
+@login_required
+def hook_set(request: HttpRequest, pk: str) -> HttpResponse:
+    """Show a new address in the answer itself, so that no session stores it. That page stays live by a GET."""
+    head, act = head_of(request, pk, "settings"), request.POST.get("act")
+    if request.method != "POST":
+        return show_settings(head)
+    with refusals_told(request):
+        if act == "remove":
+            invoke(request, f"{HOOK}/remove", {"ID": pk})
+            messages.info(request, "The hook is removed.")
+        else:
+            asked = {"ID": pk, "Pull": "pull" in request.POST}
+            made = invoke(request, f"{HOOK}/{'renew' if act == 'renew' else 'new'}", asked)
+            return show_settings(head, request.build_absolute_uri(made["Site"] + made["Path"]))
+    return redirect("deployment-settings", pk=pk)
