@@ -41,7 +41,7 @@ from deployments.allocation.services.order import stops_later
 from deployments.allocation.services.recovery import noted_as_running_before
 from deployments.engine.advance import deployment_advance
 from deployments.ensemble.members.container import GRACE, GRACE_MAX_S
-from deployments.models import Allocation
+from deployments.models import Allocation, Deployment
 from deployments.remote.services.jobs import stop_grace_s
 from deployments.rules import states
 from deployments.rules.events import EventKind
@@ -365,9 +365,10 @@ def _finish(allocation: Allocation, ending: Ending, end: End = allocation_ended)
         ENDED_EARLY.discard(allocation.execution_id)
     if allocation.deployment_id in list(REMOVING.values()):
         return  # the removal of the deployment's last execution advances it
-    if advance(allocation.deployment_id) in states.TERMINAL:
-        # Another process may have ended the deployment while this execution still used its network.
+    if Deployment.objects.filter(pk=allocation.deployment_id, status__in=states.TERMINAL).exists():
+        # Another process has ended the deployment, and its clean-up may have found this execution in the network.
         with suppress(ExecutorError):
             executor_of(allocation).remove_deployment(
                 allocation.deployment_id, kept_of(allocation.deployment_id)
             )
+    advance(allocation.deployment_id)

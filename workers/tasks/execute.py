@@ -114,11 +114,11 @@ def clean_up(deployment_id: str) -> None:
     if Deployment.objects.filter(pk=deployment_id, status__in=states.UNFINISHED).exists():
         return  # somebody has started it again
     kept = kept_of(deployment_id)
-    for executor in executors(local_ids()[1]).values():
-        try:
-            executor.remove_deployment(deployment_id, kept)
-        except ExecutorError:
-            continue  # the sweep removes it later
+    used = set(Allocation.objects.filter(deployment=deployment_id).values_list("executor", flat=True))
+    for name, executor in executors(local_ids()[1]).items():
+        if name in used or not used:  # a deployment that is deleted already has no rows that tell
+            with suppress(ExecutorError):  # the sweep removes it later
+                executor.remove_deployment(deployment_id, kept)
 
 
 @shared_task
