@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from capabilities.models import Identity
-    from deployments.models import Allocation, Deployment
+    from deployments.models import Allocation, Array, Deployment
     from node.models import Node
 
 ALLOCATIONS = 5
@@ -148,3 +148,21 @@ def _events(rows: list[Deployment]) -> None:
     with transaction.atomic(), connection.cursor() as cursor:
         while batch := list(islice(lines, BATCH)):
             cursor.executemany(f"INSERT INTO {table} ({columns}) VALUES ({marks})", batch)
+
+
+def add_array(waiting: int, *, node: Node, owner: Identity) -> Array:
+    """Submit an array of so many tasks. They all wait, because no worker runs."""
+    from django.utils import timezone
+
+    from deployments.array.rules.tasks import Tasks
+    from deployments.array.services import Options, array_submit
+    from deployments.submit import read_given
+    from node.wake import unsent
+
+    one = tree(0)["allocations"]["part0"] | {"type": "task"}
+    given = read_given({"allocations": {"work": one}, "nodes": {"here": {"allocations": ["work"]}}})
+    tasks, options = Tasks.parse(f"1-{waiting}"), Options(name="sweep")
+    with unsent():
+        return array_submit(
+            owner=owner, node=node, given=given, tasks=tasks, options=options, now=timezone.now()
+        )

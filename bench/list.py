@@ -7,6 +7,7 @@ connection is a new one. `queries` is how many queries the one that takes most o
 from __future__ import annotations
 
 import os
+import statistics
 import sys
 import tempfile
 import time
@@ -62,8 +63,9 @@ ASKED = {
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """What one way to ask took: the 95th percentile in milliseconds, and how many queries."""
+    """What one way to ask took: the median and the 95th percentile in milliseconds, and how many queries."""
 
+    median_ms: float
     p95_ms: float
     queries: int
 
@@ -71,14 +73,14 @@ class Taken:
 def run() -> list[Result]:
     """Ask with few deployments and with many, as a root and as somebody who owns half of them."""
     with tempfile.TemporaryDirectory(prefix="dms-bench-list-") as folder:
-        clients = _site(Path(folder))
+        clients = site(Path(folder))
         from bench.crowd import add
 
-        place = _place()
-        add(0, FEW, **place)
+        where = place()
+        add(0, FEW, **where)
         few = _measure(clients, FEW)
         begun = time.monotonic()
-        add(FEW, MANY, **place)
+        add(FEW, MANY, **where)
         print(f"{MANY:,} deployments made in {time.monotonic() - begun:.0f} s", file=sys.stderr)
         many = _measure(clients, MANY)
     results = []
@@ -98,7 +100,7 @@ def run() -> list[Result]:
     return results
 
 
-def _site(folder: Path) -> dict[str, Client]:
+def site(folder: Path) -> dict[str, Client]:
     """Make a site in `folder` and return who asks: a root, and bob."""
     os.environ["DMS_HOME"] = str(folder)
     from dmsweb.setup.prepare import prepare
@@ -124,7 +126,8 @@ def _site(folder: Path) -> dict[str, Client]:
     return clients
 
 
-def _place() -> dict[str, Any]:
+def place() -> dict[str, Any]:
+    """Return the node, the owners and the time for `crowd.add`."""
     from datetime import timedelta
 
     from django.utils import timezone
@@ -144,7 +147,7 @@ def _measure(clients: dict[str, Client], count: int) -> dict[tuple[str, str, str
             if name == "list-admin" and person != "admin":
                 continue
             for path in paths:
-                found[(name, person, path)] = _ask(client, path.format(**places_of(count)))
+                found[(name, person, path)] = ask(client, path.format(**places_of(count)))
     return found
 
 
@@ -162,7 +165,8 @@ def places_of(count: int) -> dict[str, object]:
     }
 
 
-def _ask(client: Client, path: str) -> Taken:
+def ask(client: Client, path: str) -> Taken:
+    """Return what one address takes."""
     from django.db import connection
     from django.test.utils import CaptureQueriesContext
 
@@ -177,4 +181,4 @@ def _ask(client: Client, path: str) -> Taken:
         begun = time.perf_counter()
         client.get(path)
         times.append((time.perf_counter() - begun) * 1000)
-    return Taken(sorted(times)[int(ROUNDS * 0.95)], asked)
+    return Taken(statistics.median(times), sorted(times)[int(ROUNDS * 0.95)], asked)

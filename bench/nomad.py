@@ -12,7 +12,7 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import dataclass
@@ -45,6 +45,7 @@ class Work:
     each: int
     short: bool = False
     cores: float = CORES
+    patience_s: float = PATIENCE_S
 
     @property
     def command(self) -> list[str]:
@@ -66,9 +67,8 @@ FIGURES = (*MORE_S, *(work.name for work in WORKS))
 Submit = Callable[[Work, str], AbstractContextManager[None]]
 
 
-@contextmanager
-def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
-    """Have the work on the site."""
+def ensemble_for(work: Work, mark: str, *, count: int) -> dict[str, object]:
+    """Return an ensemble with `count` containers of the work."""
     allocation = {
         "type": "task" if work.short else "service",
         "executor": "docker",
@@ -79,8 +79,14 @@ def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
         },
         "execution": {"type": "docker", "image": IMAGE, "cmd": work.command, "labels": {MARK: mark}},
     }
-    names = [f"work{number}" for number in range(work.each)]
-    ensemble = {"allocations": dict.fromkeys(names, allocation), "nodes": {"here": {"allocations": names}}}
+    names = [f"work{number}" for number in range(count)]
+    return {"allocations": dict.fromkeys(names, allocation), "nodes": {"here": {"allocations": names}}}
+
+
+@contextmanager
+def on_site(site: BenchSite, work: Work, mark: str) -> Iterator[None]:
+    """Have the work on the site."""
+    ensemble = ensemble_for(work, mark, count=work.each)
     body = {"Ensemble": json.dumps(ensemble), "DeadlineSeconds": PATIENCE_S, "Name": mark}
     with ThreadPoolExecutor(THREADS) as pool:
         answers = list(pool.map(partial(_post, site, "/dms/node/deployment/new"), [body] * work.deployments))
@@ -119,7 +125,7 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
     mark, count = uuid.uuid4().hex, work.deployments * work.each
     marked = {"label": f"{MARK}={mark}"}
     filters = marked | {"type": "container", "event": "die" if work.short else "start"}
-    limit = int(time.time() + PATIENCE_S)
+    limit = int(time.time() + work.patience_s)
     with closing(engine.events(until=limit, filters=filters, decode=True)) as stream:
         begun = time.time()
         with submit(work, mark):
@@ -181,12 +187,12 @@ def _await_removal(mark: str) -> None:
             time.sleep(0.2)
 
 
-def chosen(text: str) -> list[str]:
+def chosen(text: str, figures: Sequence[str] = FIGURES) -> list[str]:
     """Return the figures that a list with commas names; all for an empty one."""
     named = text.replace(",", " ").split()
-    if unknown := [name for name in named if name not in FIGURES]:
-        raise SystemExit(f"DMS_BENCH_FIGURES: no figure {', '.join(unknown)}; there are {', '.join(FIGURES)}")
-    return [name for name in FIGURES if name in named or not named]
+    if unknown := [name for name in named if name not in figures]:
+        raise SystemExit(f"DMS_BENCH_FIGURES: no figure {', '.join(unknown)}; there are {', '.join(figures)}")
+    return [name for name in figures if name in named or not named]
 
 
 def run() -> list[Result]:

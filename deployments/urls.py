@@ -6,6 +6,7 @@ from django.urls import path
 
 from deployments import views
 from deployments.allocation import views as allocation_views
+from deployments.pages.arrays.views import ROUTES as OF_ARRAYS
 from deployments.pages.change import views as change_views
 from deployments.pages.change.moving import deployment_move
 from deployments.pages.form import views as form_views
@@ -37,6 +38,7 @@ urlpatterns = [
     path("check/", form_views.deployment_check, name="deployment-check"),
     path("new/summary/", form_views.deployment_summary, name="deployment-summary"),
     path("templates/", template_add, name="template-add"),
+    *OF_ARRAYS,
     path("<str:pk>/stats/", allocation_views.deployment_stats, name="deployment-stats"),
     path("<str:pk>/stats/series/", allocation_views.deployment_series, name="deployment-series"),
     path("<str:pk>/update/", change_views.deployment_update, name="deployment-update"),

@@ -7,14 +7,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from django.core.paginator import Page
-from django.db.models import Count, Q, QuerySet
+from django.core.paginator import Page, Paginator
+from django.db.models import Count, F, Q, QuerySet
 
 from capabilities.models import Identity
 from capabilities.paging import KeyPaginator
 from capabilities.services import sees_all
-from deployments.models import Allocation, Deployment, Part
+from deployments.array.selectors import arrays_visible_to
+from deployments.models import Allocation, Array, Deployment, Part
 from deployments.open.selectors import Publication, publications
+from deployments.pages.arrays.lines import SHOWN, ArrayLine, array_lines, array_totals
 from deployments.queue.services.queue import places as queue_places
 from deployments.rules.outcomes import Outcome
 from deployments.selectors import listed_for, needed_by
@@ -119,8 +121,8 @@ class Row:
 class Listing:
     """One page of the list, with its filters and sort order."""
 
-    rows: list[Row]
-    page: Page[Deployment]
+    rows: Sequence[Row | ArrayLine]
+    page: Page[Any]
     totals: dict[str, int]
     search: str
     status: str
@@ -210,14 +212,17 @@ def _ended() -> Q:
     return Q(status=Deployment.Status.COMPLETED, outcome__in=ENDS)
 
 
-def totals_of(rows: QuerySet[Deployment]) -> dict[str, int]:
-    """Return the number of deployments in each state that people see, in the order of a deployment's life."""
+def totals_of(rows: QuerySet[Deployment], arrays: Mapping[str, int]) -> dict[str, int]:
+    """Return the number of deployments in each state that people see, in the order of a deployment's life.
+
+    `arrays` has the same numbers for arrays, each of which counts as one deployment.
+    """
     # An index has the rows in the order of their status. Grouping by anything else would sort all of them.
     ends = {end: Count("status", filter=Q(outcome=end)) for end in ENDS}
     lines: Iterable[Any] = (
         rows.order_by().values("status").annotate(count=Count("*"), **{QUEUED: Count("queued_at")}, **ends)
     )
-    totals: Counter[str] = Counter()
+    totals = Counter(arrays)
     for line in lines:
         apart = {word: line[word] for word in SHOWN_APART.get(line["status"], ())}
         status = FINDING[0] if line["status"] in FINDING else line["status"]
@@ -230,14 +235,16 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
     search, status, owner, site = (asked.get(key, "").strip()[:SEARCH_MAX] for key in ASKED)
     sort = asked.get("sort", "") or DEFAULT_SORT
     field = SORTS.get(sort.lstrip("-")) or SORTS[DEFAULT_SORT.lstrip("-")]
-    rows = listed_for(identity)
-    if search:
-        rows = rows.filter(Q(name__icontains=search) | Q(id__startswith=search.lower()))
+    wanted = Q(name__icontains=search) | Q(id__startswith=search.lower()) if search else Q()
     if owner:
-        rows = rows.filter(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
-    if site in ORIGINS:
-        rows = rows.filter(site="") if site == "here" else rows.exclude(site="")
-    totals = totals_of(rows)
+        wanted &= Q(owner__in=Identity.objects.filter(Q(name__icontains=owner) | Q(did=owner)))
+    rows, arrays = listed_for(identity).filter(wanted), arrays_visible_to(identity).filter(wanted)
+    if site == "here":
+        rows = rows.filter(site="")
+    elif site in ORIGINS:
+        rows, arrays = rows.exclude(site=""), arrays.none()
+    of_arrays = array_totals(arrays)
+    totals = totals_of(rows, of_arrays)
     if status == QUEUED:
         rows = rows.filter(_waiting())
     elif status in ENDS:
@@ -247,9 +254,36 @@ def listing(identity: Identity, asked: Mapping[str, str]) -> Listing:
         rows = rows.filter(status__in=FINDING).exclude(_waiting())
     elif status in SHOWN_STATES:
         rows = rows.filter(status=status).exclude(_ended())
-    ordered = light(rows).order_by(f"{'-' if sort.startswith('-') else ''}{field}", "-id")
-    pages = KeyPaginator(ordered, PAGE_ROWS)
+    if status in SHOWN_STATES:
+        arrays = arrays.alias(shown=SHOWN).filter(shown=status)
+    mixed = status in of_arrays if status in SHOWN_STATES else bool(of_arrays)
+    sign = "-" if sort.startswith("-") else ""
+    pages: Paginator[Any] = (
+        Paginator(_keys_of_both(rows, arrays, field).order_by(f"{sign}key", "-id"), PAGE_ROWS)
+        if mixed
+        else KeyPaginator(light(rows).order_by(f"{sign}{field}", "-id"), PAGE_ROWS)
+    )
     # The totals contain the number of rows already, so the paginator need not count them.
     pages.count = totals.get(status, 0) if status in SHOWN_STATES else sum(totals.values())
     page = pages.get_page(asked.get("page", "1"))
-    return Listing(deployment_rows(list(page.object_list)), page, totals, search, status, owner, site, sort)
+    shown = _lines_of([key for _, key in page]) if mixed else deployment_rows(list(page))
+    return Listing(shown, page, totals, search, status, owner, site, sort)
+
+
+def _keys_of_both(rows: QuerySet[Deployment], arrays: QuerySet[Array], field: str) -> QuerySet[Any]:
+    """Return the value of `field` and the id of each. A database merges two indexes for that, and reads no row."""
+    of_arrays = (
+        arrays.order_by().annotate(key=SHOWN if field == "status" else F(field)).values_list("key", "id")
+    )
+    return rows.order_by().annotate(key=F(field)).values_list("key", "id").union(of_arrays, all=True)
+
+
+def _lines_of(keys: list[str]) -> list[Row | ArrayLine]:
+    """Return the lines of the deployments and arrays with these ids, in their order."""
+    found: dict[str, Row | ArrayLine] = {
+        row.deployment.pk: row for row in deployment_rows(list(light(Deployment.objects.filter(pk__in=keys))))
+    }
+    found |= {
+        line.array.pk: line for line in array_lines(Array.objects.defer("ensemble").filter(pk__in=keys))
+    }
+    return [found[key] for key in keys if key in found]

@@ -16,6 +16,7 @@ from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.models import Identity
+from deployments.array.selectors import arrays_visible_to
 from deployments.secret.selectors import secrets_visible_to
 from deployments.selectors import listed_for
 from deployments.volume.selectors import volumes_visible_to
@@ -88,6 +89,11 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
             for one in _best(rows, words)
         ]
         yield Found("Deployments", "stack-2", hits, reverse("deployments") + asked)
+        hits = [
+            Hit(one.name, reverse("array", args=[one.pk]), whose(one.owner), one.state)
+            for one in _best(arrays_visible_to(identity).select_related("owner"), words)
+        ]
+        yield Found("Arrays", "layout-grid", hits, reverse("deployments") + asked)
     if may(identity, "/dms/node/volume/list"):
         hits = [
             Hit(one.name, reverse("volume", args=[one.pk]), f"on {one.node.name}")

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from django.contrib.auth.decorators import login_required
+from django.db.models import Case, When
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import render
 from django.views.decorators.http import require_safe
 
 from capabilities.caller import identity_of
 from capabilities.people.joining import requests_for
+from deployments.array.selectors import arrays_visible_to
 from deployments.lending.behaviors import STATUS as LENDING
-from deployments.models import Deployment, LendingPause
-from deployments.pages.listing import deployment_rows, light, totals_of
+from deployments.models import Array, Deployment, LendingPause
+from deployments.pages.arrays.lines import ArrayLine, array_lines, array_totals
+from deployments.pages.listing import Row, deployment_rows, light, totals_of
 from deployments.pages.quota import quota_meters
 from deployments.rules import states
 from deployments.selectors import latest_events, listed_for
@@ -34,7 +39,10 @@ def overview(request: HttpRequest) -> HttpResponse:
     """Show Home: the person's deployments, the site's machine and the latest events."""
     identity = identity_of(request)
     node = host_of(request)
-    mine = listed_for(identity) if invocation.may(identity, LIST) else Deployment.objects.none()
+    may_list = invocation.may(identity, LIST)
+    mine = listed_for(identity) if may_list else Deployment.objects.none()
+    arrays = arrays_visible_to(identity) if may_list else Array.objects.none()
+    newest = array_lines(arrays.order_by(Case(When(ended_at=None, then=0), default=1), "-created_at"), SHOWN)
     unfinished = list(light(mine.filter(status__in=states.UNFINISHED)).order_by("-created_at")[:SHOWN])
     if len(unfinished) < SHOWN:
         ended = light(mine.filter(status__in=states.TERMINAL)).order_by("-created_at")
@@ -43,6 +51,7 @@ def overview(request: HttpRequest) -> HttpResponse:
     # The same queries read the deployments of the table and those that only an event names.
     others = {line.deployment for line in lines} - set(unfinished)
     rows = deployment_rows([*unfinished, *others])
+    table: list[Row | ArrayLine] = [*rows[: len(unfinished)], *newest]
     recent: list[object] = [*lines]
     if node is not None:
         recent += list(node_events_visible_to(identity).filter(node=node).order_by("-at", "-id")[:SHOWN])
@@ -53,8 +62,11 @@ def overview(request: HttpRequest) -> HttpResponse:
         "node": node,
         "node_state": node_state(node),
         "meters": meters,
-        "totals": totals_of(mine.filter(status__in=states.UNFINISHED)),
-        "rows": rows[: len(unfinished)],
+        "totals": totals_of(
+            mine.filter(status__in=states.UNFINISHED),
+            array_totals(arrays.filter(ended_at=None)) if newest else {},
+        ),
+        "rows": sorted(table, key=_rank, reverse=True)[:SHOWN],
         "groups": {row.deployment.pk: row.groups for row in rows},
         "quota": quota_meters(identity),
         "events": recent[:SHOWN],
@@ -67,6 +79,13 @@ def overview(request: HttpRequest) -> HttpResponse:
         "may_deploy": invocation.may(identity, NEW),
     }
     return render(request, "pages/overview.html", context)
+
+
+def _rank(line: Row | ArrayLine) -> tuple[bool, datetime]:
+    """Put what has not ended first, and among that the newest."""
+    if isinstance(line, ArrayLine):
+        return not line.array.ended, line.array.created_at
+    return line.deployment.status in states.UNFINISHED, line.deployment.created_at
 
 
 @require_safe

@@ -16,6 +16,7 @@ from capabilities.people.services import team_ids
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
+from deployments.array.selectors import arrays_visible_to
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
@@ -43,6 +44,9 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     if deployments:
         keys = visible_to(identity).filter(pk__in=deployments).values_list("pk", flat=True)
         allowed |= {f"{kind}.{key}" for key in keys for kind in ("deployment", "stats")}
+    if wanted.get("array"):
+        arrays = arrays_visible_to(identity).filter(pk__in=wanted["array"])
+        allowed |= {f"array.{key}" for key in arrays.values_list("pk", flat=True)}
     if wanted.get("node"):
         allowed |= {f"node.{key}" for key in nodes_visible_to(identity).values_list("pk", flat=True)}
     if sees_all(identity):

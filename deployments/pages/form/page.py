@@ -11,12 +11,14 @@ from django.http import HttpRequest
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
+from deployments.ensemble import parse
 from deployments.ensemble.keywords import keywords
 from deployments.pages.editor import converted
 from deployments.pages.examples import examples
 from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
 from deployments.pages.form.draft import FORM, Draft, offered
+from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.places import SizeOffer
 from deployments.pages.form.summary import Options, Planner
 from deployments.secret.selectors import usable_by
@@ -84,6 +86,7 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
         "sizes": [SizeOffer(size) for size in rules.sizes_of(draft.template)],
         "wrong": draft.fault.members.get("field", "") if draft.fault else "",
     }
+    context |= _of_array(options.many, draft)
     with suppress(Refusal):
         context["command"] = rules.command_for(converted(draft.source()), [*options.words, "--wait"])
     if not may(identity, PLAN):
@@ -96,6 +99,19 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
     return context | {"pending": bool(planner.bids.unasked)}
 
 
+def _of_array(many: Many, draft: Draft) -> dict[str, object]:
+    """Return the form's array in words, or what is wrong with it."""
+    if not many:
+        return {}
+    ensemble = None
+    with suppress(Refusal):  # the summary tells the faults of the text
+        ensemble = parse(converted(draft.source())).ensemble
+    try:
+        return {"many": many, "many_told": many.told(ensemble)}
+    except Refusal as refusal:
+        return {"many": many, "many_fault": refusal}
+
+
 def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
     """Return the context of the whole page; see `answers` for `asks`."""
     identity = identity_of(request)
@@ -105,6 +121,7 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "tiles": tiles[:TILES],
         "more_tiles": tiles[TILES:],
         "may_deploy": may(identity, NEW),
+        "may_array": may(identity, ARRAY_NEW),
         "may_set_secret": may(identity, SECRET_SET),
         "teams": own_teams(identity, NEW),
         "pooled": Peer.objects.exists(),

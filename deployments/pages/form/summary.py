@@ -18,6 +18,7 @@ from deployments.pages.editor import converted, translated
 from deployments.pages.form import rules
 from deployments.pages.form.asking import RecentBids
 from deployments.pages.form.draft import Draft
+from deployments.pages.form.many import Many
 from deployments.pages.form.places import Place, SizeOffer, fit_of, lent_places, own_places, size_offer
 from deployments.pages.form.rules import Fit
 from deployments.plan.services import Plan, plan
@@ -40,6 +41,7 @@ class Options:
 
     name: str = ""
     team: str = ""
+    many: Many = Many()
     queue: bool = False
     replace: bool = False
     own_machines: bool = False
@@ -50,7 +52,7 @@ class Options:
         flags = {"--queue": self.queue, "--replace": self.replace, "--own-machines": self.own_machines}
         values = {"--name": self.name, "--team": self.team}
         given = [word for name, value in values.items() if value for word in (name, value)]
-        return [*given, *(name for name, wanted in flags.items() if wanted)]
+        return [*given, *self.many.words, *(name for name, wanted in flags.items() if wanted)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,6 +23,7 @@ from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, n
 from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
 from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
+from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.page import NEW, PLAN, SECRET_SET, answers, page
 from deployments.pages.form.summary import Options
 from deployments.rules import states
@@ -181,6 +182,7 @@ def _options(request: HttpRequest) -> Options:
         # The fields have a name of their own.
         name="" if form.get("mode") == FORM else form.get("running", ""),
         team=form.get("team", ""),
+        many=Many.posted(form),
         queue=bool(form.get("queue")),
         replace=bool(form.get("replace")),
         own_machines=form.get("machines") == Machines.OWN,
@@ -204,6 +206,8 @@ def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
         payload = _payload(request, draft)
         give_posted(request, identity_of(request))
         accept_posted(request)
+        if many := _options(request).many:
+            return _run_array(request, payload, many)
         answer = invoke(request, NEW, payload)
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -212,6 +216,18 @@ def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
             return _shown(request, draft, consent=refusal.members["consent"])
         return _refused(request, draft, refusal)
     return redirect("deployment", answer["EnsembleID"])
+
+
+def _run_array(request: HttpRequest, payload: dict[str, object], many: Many) -> HttpResponse:
+    """Submit the ensemble as an array, whose tasks always wait in the queue. Raise Refusal."""
+    options = _options(request)
+    if options.replace:
+        hint = 'empty the fields of "Array", or let the running deployment go on'
+        raise Refusal(
+            "invalid_array", "an array cannot take the place of a deployment", status=422, hint=hint
+        )
+    shared = {key: value for key, value in payload.items() if key not in ("Queue", "Replace")}
+    return redirect("array", invoke(request, ARRAY_NEW, shared | many.members)["Array"]["ID"])
 
 
 def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:

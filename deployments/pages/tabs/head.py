@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
 from functools import cached_property
 from typing import Final
 from urllib.parse import urlencode
@@ -13,7 +13,8 @@ from django.urls import reverse
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.services import is_root
-from deployments.models import Allocation, Deployment, WebAddress
+from deployments.array.selectors import arrays_visible_to
+from deployments.models import OF_ARRAY, Allocation, Array, Deployment, WebAddress
 from deployments.open.selectors import Publication, publications_of
 from deployments.open.visits import address_of
 from deployments.pages.detail import DeploymentPage
@@ -71,7 +72,9 @@ class Rights:
     def of(cls, identity: Identity, deployment: Deployment) -> Rights:
         """Return the rights of a person on a deployment that they see."""
         paths = (PATHS[one.name] for one in fields(cls))
-        return cls(*(invocation.may(identity, p) and not lacks_on(identity, deployment, p) for p in paths))
+        found = cls(*(invocation.may(identity, p) and not lacks_on(identity, deployment, p) for p in paths))
+        # Its array runs a task again, and deletes it.
+        return replace(found, start=False, change=False, delete=False) if deployment.is_array_task else found
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,6 +230,15 @@ class Head:
         if not (self.next_step and self.next_step.kind == "open"):
             return None
         return address_of(self.page.web_pages[0].allocation, self.page.web_pages[0].port)
+
+    @cached_property
+    def array(self) -> Array | None:
+        """The array of which it is a task, if the person sees that."""
+        if not self.deployment.is_array_task:
+            return None
+        return (
+            arrays_visible_to(self.identity).filter(pk=self.deployment.series.removeprefix(OF_ARRAY)).first()
+        )
 
     @cached_property
     def machines(self) -> list[Machine]:

@@ -150,6 +150,9 @@ V: api/v1/peer-events/ api/v1/peer-events/(?P<pk>[/.]+)/
 V: api/v1/peers/(?P<did>did:[/]+)/ api/v1/ports/ api/v1/ports/(?P<pk>[/.]+)/ api/v1/reservations/
 V: api/v1/reservations/(?P<allocation_id>[/]+)/ api/v1/tokens/
 V: POST:deployments/new/summary/
+TEAM_V: deployments/arrays/<array:array>/
+TEAM_D: deployments/arrays/<array:array>/results/ POST:deployments/arrays/<array:array>/cancel/
+TEAM_D: POST:deployments/arrays/<array:array>/retry/ POST:deployments/arrays/<array:array>/delete/
 V: queue/ usage/ POST:usage/stop/
 V: images/ volumes/ volumes/<int:pk>/ api/v1/images/ api/v1/images/(?P<pk>[/.]+)/
 V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/

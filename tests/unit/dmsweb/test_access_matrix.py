@@ -25,8 +25,9 @@ from django.test import Client
 from django.urls import get_resolver
 from django.views.generic.edit import ProcessFormView
 
+from bench.crowd import add_array
 from capabilities.models import AuditEntry
-from deployments.models import Deployment
+from deployments.models import Array, Deployment
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create, token_revoke
@@ -65,6 +66,7 @@ class Scene:
     bearers: dict[str, Client] = field(default_factory=dict)
     revoked: str = ""
     invitation: str = ""
+    array: str = "0" * 32
     # The keys of further rows, by the first part of their routes.
     keys: dict[str, str] = field(default_factory=dict)
 
@@ -104,6 +106,8 @@ def scene(people: Any) -> Iterator[Scene]:
     assert str(allocation) == "here.hello"
     ask("/dms/node/deployment/team", ID=deployment.pk, Team="ours/team")
     made = Scene(deployment, str(people.node.pk))
+    made.array = add_array(1, node=people.node, owner=admin).pk
+    Array.objects.update(team=Deployment.objects.get().team)
     made.clients = {"anonymous": Client()}
     made.bearers = {"anonymous": Client()}
     for name, user in users.items():
@@ -176,6 +180,7 @@ def path_of(scene: Scene, route: str) -> str:
     route = "" if route == START else route
     route = route.replace("<owner:owner>/<str:name>", f"alice/{scene.deployment.name}")
     route = route.replace("<str:secret>", scene.invitation)
+    route = route.replace("<array:array>", scene.array)
     path = re.sub(
         r"\(\?P<(\w+)>(?:[^()]|\((?:[^()]|\([^)]*\))*\))*\)|<(?:\w+:)?(\w+)>",
         lambda m: _value(m, known.get(kind)),
@@ -212,7 +217,7 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
     if answer.status_code in {401, 403}:
         return True
     if answer.status_code == 404:
-        return scene.deployment.pk in path or "/alice/" in path or scene.node in path
+        return any(key in path for key in (scene.deployment.pk, "/alice/", scene.node, scene.array))
     told = AuditEntry.objects.order_by("-pk")[: AuditEntry.objects.count() - before]
     return any(entry.reason.startswith("not_authorized") for entry in told)
 

@@ -51,7 +51,7 @@ def test_every_list_asks_as_many_queries_for_hundreds_as_for_ten(crowd, people):
     crowd(FEW, MANY)
     many = asked(MANY)
     assert {key: (few[key], many[key]) for key in few if many[key] > few[key]} == {}
-    assert max(many.values()) <= 30
+    assert max(many.values()) <= 32
 
 
 def test_pages_are_the_rows_in_their_order(crowd):

@@ -94,7 +94,7 @@ def test_lists_ask_a_constant_number_of_queries(path, people):
         instance_row(made, people.node, type="task", status="running")
     with CaptureQueriesContext(connection) as many:
         client.get(path)
-    assert len(many) <= len(few) <= 27
+    assert len(many) <= len(few) <= 28
 
 
 def test_the_detail_shows_why_it_failed_with_numbers(people):

@@ -44,3 +44,29 @@ def test_a_deployment_has_ended_once_the_last_of_its_executions_is_removed(
     run.collect(one.execution_id)
     assert seen == [(two.execution_id, False), (one.execution_id, False)]
     assert Deployment.objects.get().status == states.COMPLETED
+
+
+@pytest.mark.django_db
+@pytest.mark.parametrize("ended_meanwhile", [False, True])
+def test_the_end_of_an_execution_cleans_up_only_if_the_deployment_has_ended_before_its_removal(
+    monkeypatch: pytest.MonkeyPatch, ended_meanwhile: bool
+) -> None:
+    deployment = world.submit(
+        world.make_node(), world.make_owner(), world.ensemble({"one": world.allocation()})
+    )
+    deployment_advance(deployment.pk)
+    row = Allocation.objects.get()
+    assert world.started(row)
+    cleaned: list[str] = []
+    executor = SimpleNamespace(
+        inspect=lambda key: Execution(
+            key, "", deployment.pk, State.EXITED, exit_code=0, cause=Cause.COMPLETED
+        ),
+        remove=lambda _: ended_meanwhile and deployment_advance(deployment.pk),
+        remove_deployment=lambda key, kept: cleaned.append(key),
+        rescue_volumes=lambda *_: None,
+    )
+    monkeypatch.setattr(run, "executor_of", lambda _: executor)
+    monkeypatch.setattr(run, "keep_logs", lambda _: None)
+    run.collect(row.execution_id)
+    assert (Deployment.objects.get().status, cleaned) == (states.COMPLETED, [deployment.pk] * ended_meanwhile)

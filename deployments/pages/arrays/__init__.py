@@ -1,0 +1,1 @@
+"""Arrays on the pages: their line in lists, their own page, and the archive of their results."""

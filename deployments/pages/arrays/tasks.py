@@ -1,0 +1,100 @@
+"""One page of the tasks of an array, in a number of queries that does not grow with them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from django.core.paginator import Page
+from django.db.models import Q
+
+from capabilities.paging import KeyPaginator
+from deployments.models import Allocation, ArrayTask
+from deployments.pages.arrays.lines import ArrayLine
+from deployments.rules.states import TaskState
+from node.pages.stored import PAGE_ROWS, SEARCH_MAX
+from node.peers.selectors.names import SiteNames
+
+# People see one state for a task that waits in its array and for one that waits in the queue.
+WAITING: Final = (TaskState.WAITING, TaskState.QUEUED)
+INDEX_DIGITS: Final = 9
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """An allocation of a task's last try. `site` is empty on this site."""
+
+    machine: str
+    site: str
+    started_at: datetime | None
+    ended_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True)
+class TaskRow:
+    """A task, with the allocations of its last try."""
+
+    task: ArrayTask
+    places: list[Place]
+
+    @property
+    def machines(self) -> list[tuple[str, str]]:
+        """Each of its machines with its site, once."""
+        return list(dict.fromkeys((one.machine, one.site) for one in self.places))
+
+    @property
+    def started_at(self) -> datetime | None:
+        """When its last try began to run."""
+        return min((one.started_at for one in self.places if one.started_at), default=None)
+
+    @property
+    def ended_at(self) -> datetime | None:
+        """When its last try has ended; None while a part of it runs."""
+        ends = [one.ended_at for one in self.places if one.ended_at]
+        return max(ends) if ends and len(ends) == len(self.places) else None
+
+
+@dataclass(frozen=True, slots=True)
+class TaskPage:
+    """The tasks that the filters let through."""
+
+    rows: list[TaskRow]
+    page: Page[ArrayTask]
+    state: str
+    search: str
+
+    @property
+    def has_lines(self) -> bool:
+        """Whether the tasks come from the lines of a file."""
+        return any(row.task.line for row in self.rows)
+
+
+def task_page(line: ArrayLine, asked: Mapping[str, str]) -> TaskPage:
+    """Return the page that the parameters in `asked` describe: state, q (an index, or a part of a line), page."""
+    state = asked.get("state", "") if asked.get("state") in set(TaskState) - {TaskState.QUEUED} else ""
+    # PostgreSQL refuses a text with a null character.
+    search = asked.get("q", "").replace("\x00", "").strip()[:SEARCH_MAX]
+    rows = line.array.tasks.order_by("index")
+    if state:
+        rows = rows.filter(state__in=WAITING if state == TaskState.WAITING else [state])
+    if search:
+        is_index = search.isascii() and search.isdecimal() and len(search) <= INDEX_DIGITS
+        rows = rows.filter(Q(line__icontains=search) | (Q(index=int(search)) if is_index else Q()))
+    pages = KeyPaginator(rows, PAGE_ROWS)
+    if not search:
+        pages.count = line.counts.get(state, 0) if state else line.array.total
+    page = pages.get_page(asked.get("page", "1"))
+    places = _places([task.deployment_id for task in page if task.deployment_id])
+    return TaskPage([TaskRow(task, places[task.deployment_id]) for task in page], page, state, search)
+
+
+def _places(deployments: list[str]) -> defaultdict[str | None, list[Place]]:
+    found, names = defaultdict[str | None, list[Place]](list), SiteNames()
+    rows = Allocation.objects.filter(deployment__in=deployments, current=True).order_by()
+    columns = ("deployment", "node__name", "node__site", "started_at", "ended_at")
+    for deployment, machine, site, started_at, ended_at in rows.values_list(*columns):
+        found[deployment].append(Place(machine, names.name(site), started_at, ended_at))
+    return found

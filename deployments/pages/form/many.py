@@ -1,0 +1,74 @@
+"""The part "Array" of the form: the indices or lines for which the ensemble runs."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Final, Self
+
+from capabilities.rules.refusal import Refusal
+from deployments.array.messages import RETRIES_MAX
+from deployments.array.rules.tasks import Tasks, demand_tasks
+from deployments.ensemble.model import Ensemble
+from node.pages.rules.formats import count
+
+ARRAY_NEW: Final = "/dms/node/deployment/array/new"
+# The file in which the shown command expects the lines.
+LINES_FILE: Final = "lines.txt"
+
+
+@dataclass(frozen=True)
+class Many:
+    """The values of the fields, as they were typed. It is false while they ask for no array."""
+
+    indices: str = ""
+    lines: str = ""
+    retries: str = ""
+
+    @classmethod
+    def posted(cls, form: Mapping[str, object]) -> Self:
+        """Read the fields from a request."""
+        indices, lines, retries = (
+            str(form.get(f"array-{name}", "")) for name in ("indices", "lines", "retries")
+        )
+        return cls(indices.strip(), lines.replace("\r\n", "\n") if lines.strip() else "", retries.strip())
+
+    def __bool__(self) -> bool:
+        return bool(self.indices or self.lines)
+
+    @cached_property
+    def _lines(self) -> list[str] | None:
+        return self.lines.split("\n") if self.lines else None
+
+    @property
+    def _retries(self) -> int:
+        known = {str(number): number for number in range(RETRIES_MAX + 1)}
+        if (found := known.get(self.retries or "0")) is None:
+            detail = f"{self.retries[:20]!r} is no number of retries"
+            raise Refusal("invalid_array", detail, status=422, hint=f"write a number from 0 to {RETRIES_MAX}")
+        return found
+
+    def told(self, ensemble: Ensemble | None) -> str:
+        """Say what would run. Raise Refusal for wrong fields, and for an ensemble that never ends."""
+        tasks, retries = Tasks.parse(self.indices, self._lines), self._retries
+        if ensemble is not None:
+            demand_tasks(ensemble)
+        at_once = f", {tasks.at_once} at once" if tasks.at_once else ""
+        again = f"; a failed one runs again up to {count(retries, 'time')}" if retries else ""
+        return f"{count(len(tasks.lines), 'task')}{at_once}{again}"
+
+    @property
+    def members(self) -> dict[str, object]:
+        """The same as members of a request. Raise Refusal."""
+        return {"Indices": self.indices, "Lines": self._lines, "Retries": self._retries}
+
+    @property
+    def words(self) -> list[str]:
+        """The same as options of the command line."""
+        values = {
+            "--array": self.indices,
+            "--array-file": self.lines and LINES_FILE,
+            "--retries": self.retries,
+        }
+        return [word for name, value in values.items() if value and self for word in (name, value)]
