@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.models import STOPPING, Allocation, Deployment, Quota
+from deployments.models import STOPPING, Allocation, Array, Deployment, Quota
 from deployments.notice import rules
 from deployments.notice.watching import seen_since
 from deployments.quota.rules import Limits
@@ -29,6 +29,7 @@ QUOTA_PAGE: Final = "/account/quota/"
 # Each run of a nightly job may take a whole quota. Only the use of disk lasts, and grows by itself.
 QUOTA_AGAIN: Final = timedelta(days=7)
 LASTING: Final = "disk_bytes"
+ARRAY_WATCHED: Final = timedelta(minutes=1)
 
 
 def times_tell(now: datetime) -> None:
@@ -97,6 +98,9 @@ def _limits() -> dict[Identity, Limits]:
 
 
 def _at_work(person: Identity, now: datetime) -> bool:
+    """Say whether a person watches some of their work now."""
+    if Array.objects.filter(owner=person, ended_at=None, watched_at__gt=now - ARRAY_WATCHED).exists():
+        return True
     own = Deployment.objects.filter(owner=person, status__in=states.UNFINISHED)
     return _watched(own.order_by().values_list("pk", flat=True), now)
 

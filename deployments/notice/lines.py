@@ -115,7 +115,8 @@ def _why_failed(deployment: Deployment) -> str:
     if deployment.failure and (asked := _asked_for_end(deployment)):
         return f"Cause: {asked.text}."
     if deployment.running_at is None:
-        return rules.launch_said(one.get("check", "") for one in deployment.reasons)
+        checks = {one.get("check", "") for one in deployment.reasons}
+        return rules.launch_said(checks, placed=deployment.instances.exists())
     return "Its page says why."
 
 
@@ -133,6 +134,8 @@ def _crash(line: DeploymentEvent) -> Told | None:
     if row is None or not deployment.launched or deployment.stopping:
         return None
     if row.status == AllocationStatus.FAILED and row.current and row.desired == Desired.RUN:
+        if deployment.updates.filter(failed=row, state=UpdateState.HALTED).exists():
+            return None
         text = f"{rules.failures_said([_failure(row)])} It stays down, and the rest goes on."
         return Told(Kind.FAILED, key, "has failed in part", text)
     earlier = _recent(line, News.CRASH).filter(pk__gt=attended, allocation__name=row.name)

@@ -6,7 +6,8 @@ only from names, numbers and named causes.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
@@ -51,9 +52,11 @@ def failures_said(failures: Sequence[Failure]) -> str:
     return " ".join(said) + (f" So did {more} more." if more else "")
 
 
-def launch_said(checks: Iterable[str]) -> str:
+def launch_said(checks: AbstractSet[str], *, placed: bool) -> str:
     """Return why a deployment has failed before it ran, from the checks that its reasons name."""
-    return "It was not up at its deadline." if {"deadline", "health"} & set(checks) else "It could not start."
+    if not placed:
+        return "It has got no place."
+    return "It was not up at its deadline." if checks & {"deadline", "health"} else "It could not start."
 
 
 def is_loop(crashes: Sequence[datetime]) -> bool:

@@ -27,6 +27,8 @@ from node.peers.selectors.names import identity_name
 
 # A site that restarts misses one hello, or two.
 HELLOS_MISSED: Final = 3
+# After a crash of the host node, all nodes count as lost until they have reported again.
+RETURN_TIME: Final = timedelta(seconds=30)
 GRANTS_PAGE: Final = "/capabilities/"
 
 
@@ -49,9 +51,9 @@ def _follow(kind: Kind, alarms: Iterable[Alarm], *, unmended: Iterable[str] = ()
     mended_except(kind, keys=keys)
 
 
-def nodes_tell() -> None:
-    """Tell of this site's nodes that are lost."""
-    lost = Node.objects.exclude(lost_at=None).values_list("pk", "name", "last_seen_at")
+def nodes_tell(now: datetime) -> None:
+    """Tell of this site's nodes that stay lost."""
+    lost = Node.objects.filter(lost_at__lt=now - RETURN_TIME).values_list("pk", "name", "last_seen_at")
     alarms = (
         Alarm(
             str(key), f"The node {name} is lost", f"Its worker last reported {_at(seen)}.", f"/nodes/{key}/"

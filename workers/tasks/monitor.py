@@ -113,7 +113,7 @@ def news() -> None:
 def troubles() -> None:
     """Tell operators of lost nodes and sites and of firewalls, and people of limits that are nearly reached."""
     now = timezone.now()
-    alarms.nodes_tell()
+    alarms.nodes_tell(now)
     alarms.firewalls_tell()
     alarms.sites_tell(now, with_lost_work=sites_with_lost_parts())
     times_tell(now)

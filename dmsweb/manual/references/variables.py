@@ -140,6 +140,10 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_NOTICE_RETRY_S", "the first [pause between tries](notices.md#delivery)"),
         V("DMS_NOTICE_RETRY_MAX_S", "the longest one"),
         V("DMS_NOTICE_PATIENCE_S", "The site gives a delivery up after this time."),
+        V(
+            "DMS_CERTIFICATE_ANSWER_S",
+            "0: do not [read the certificate](notice-kinds.md#for-an-operator) at the site's address",
+        ),
     ],
     "How long data stays": [
         V("DMS_DEPLOYMENT_KEPT_S", "[ended deployments](retention.md); 0: until somebody deletes them"),

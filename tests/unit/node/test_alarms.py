@@ -58,11 +58,12 @@ def test_a_lost_node_is_told_once_for_each_loss_and_a_stopped_one_never(here: Ho
     leave(stopped, timezone.now())
     for _ in range(2):
         beat(node, timezone.now(), starting=True)
-        monitor.troubles()
+        lost_at = timezone.now() + timedelta(minutes=1)
+        newly_lost(lost_at)
+        alarms.nodes_tell(lost_at + timedelta(seconds=5))
         assert told(here) == []
-        newly_lost(timezone.now() + timedelta(minutes=1))
-        monitor.troubles()
-        monitor.troubles()
+        for minutes in (1, 2):
+            alarms.nodes_tell(lost_at + timedelta(minutes=minutes))
         assert told(here) == ["The node box is lost"]
 
 

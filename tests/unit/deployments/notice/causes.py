@@ -20,6 +20,7 @@ from tests.unit.deployments import updating, world
 from tests.unit.node.doorway import House
 
 SECRET = "hunter2-of-the-database"
+WHOLE_NODE = {"cpu": {"cores": 2}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
 ALWAYS = {"failure_recovery": "one_for_one", "restart": {"max": 1000}}
 
 
@@ -49,13 +50,14 @@ def crashes(row: Deployment, name: str = "one", times: int = 1) -> None:
         updating.played(row)
 
 
-def goes_back(here: House) -> Deployment:
-    """Return a deployment whose second version has failed."""
+def badly_updated(here: House, **members: Any) -> Deployment:
+    """Return a deployment whose second version, with these members, has failed."""
     row = running(here, updating.tree(web=updating.service()))
-    updating.changed(row, updating.tree(web=updating.service(2)) | {"metadata": {"name": "job"}})
+    updating.changed(row, updating.tree(web=updating.service(2, **members)) | {"metadata": {"name": "job"}})
     deployment_advance(row.pk)
-    updating.worked(row)
-    deployment_advance(row.pk)
+    while not row.instances.filter(version__number=2).exclude(execution_id="").exists():
+        assert updating.worked(row)
+        deployment_advance(row.pk)
     crashes(row, "web")
     return row
 

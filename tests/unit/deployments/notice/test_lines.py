@@ -6,10 +6,13 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from django.db import connection
 from django.test import Client
+from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from capabilities.rules.numbers import NUMBERS
+from deployments.allocation.services.idle import idle_gpus
 from deployments.engine.advance import deployment_advance
 from deployments.engine.wishes import allocation_start_ask, allocation_stop_ask
 from deployments.models import Deployment, DeploymentEvent
@@ -17,17 +20,28 @@ from deployments.nodes.services.notice import notices_give
 from deployments.notice import lines
 from deployments.services.stop import overdue_stop, stop_ask
 from node.actors.invocation import invoke
-from node.notice.models import Notice
+from node.capability.rules.preferences import IDLE_GPUS
+from node.models import Node, Notice
 from tests.unit.deployments import played_site, updating, world
+from tests.unit.deployments.allocation.test_idle_gpus import samples
 from tests.unit.deployments.notice import causes
-from tests.unit.deployments.notice.causes import ALWAYS, completes, crashes, kinds, one, passes, running, told
+from tests.unit.deployments.notice.causes import (
+    ALWAYS,
+    WHOLE_NODE,
+    completes,
+    crashes,
+    kinds,
+    one,
+    passes,
+    running,
+    told,
+)
 from tests.unit.deployments.played_site import CHANGING, Provider
 from tests.unit.node.doorway import House
 from workers.volume.limits import disk_warn
 
 pytestmark = pytest.mark.django_db
 FAILED = "failed: job has failed. one failed: exit code 3."
-WHOLE_NODE = {"cpu": {"cores": 2}, "ram": {"size": "256MiB"}, "disk": {"size": "1GiB"}}
 
 
 def browser(site: House, who: str = "person") -> Client:
@@ -67,7 +81,7 @@ def test_a_worker_that_dies_while_it_tells_loses_nothing(
 
 def test_a_deployment_without_a_place_has_failed(site: House) -> None:
     running(site, one(resources=WHOLE_NODE | {"cpu": {"cores": 64}}))
-    assert told() == ["failed: job has failed. It could not start."]
+    assert told() == ["failed: job has failed. It has got no place."]
 
 
 @pytest.mark.parametrize(
@@ -177,11 +191,18 @@ def test_a_service_that_stays_down_is_told_again_after_somebody_has_started_it(s
 
 
 def test_an_update_that_fails_is_told_as_gone_back_and_nothing_else(site: House) -> None:
-    row = causes.goes_back(site)
+    row = causes.badly_updated(site)
     assert (row.status, row.version.number) == ("Running", 1)
     assert told() == [
         "went_back: job went back to version 1. Version 2 did not come up. web failed: exit code 3."
     ]
+
+
+@pytest.mark.parametrize("order", ["start-first", "stop-first"])
+def test_an_update_that_pauses_after_its_failure_is_one_notice(site: House, order: str) -> None:
+    causes.badly_updated(site, update={"failure_action": "pause", "order": order})
+    (notice,) = told()
+    assert notice.startswith("failed: job has paused its update. Version 2 did not come up.")
 
 
 def test_an_update_that_works_is_quiet(site: House) -> None:
@@ -226,6 +247,25 @@ def test_a_disk_limit_that_comes_near_is_one_notice(site: House) -> None:
         disk_warn(allocation, used, 100, lambda: f"the folder /{causes.SECRET}")
     text = "one has written 80 % of the disk that it may use. At the limit it ends."
     assert told() == [f"nearly_used: job has nearly filled its disk. {text}"]
+
+
+@pytest.mark.parametrize("hours", [0, 2])
+def test_idle_gpus_are_told_if_the_node_ends_their_holder(site: House, hours: int) -> None:
+    allocation = running(site, one()).allocations.get()
+    Node.objects.update(preferences={IDLE_GPUS: hours})
+    samples(allocation, timezone.now(), 0)
+    idle_gpus(site.node, timezone.now(), remote=False)
+    text = "one does not use its GPUs. It ends in 2 h unless it computes by then."
+    assert told() == [f"nearly_used: job is about to lose its GPUs. {text}"] * bool(hours)
+
+
+@pytest.mark.sqlite
+def test_the_sweep_does_not_read_the_lines_that_were_told() -> None:
+    with CaptureQueriesContext(connection) as queries:
+        lines.lines_due(timezone.now())
+    with connection.cursor() as cursor:
+        plan = cursor.execute(f"EXPLAIN QUERY PLAN {queries[0]['sql']}").fetchall()
+    assert "deployment_events_untold" in str(plan)
 
 
 def test_the_failed_runs_of_a_schedule_are_one_notice_until_one_completes(site: House) -> None:

@@ -1,0 +1,143 @@
+"""A real site tells a webhook of what happens to real containers, and stays quiet about what their owner watches."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.e2e import working
+from tests.e2e.browser import Visitor
+from tests.support.receivers import HOST, Webhooks
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+QUICK = {
+    "DMS_DOWNLOAD_HOSTS": HOST,
+    "DMS_ONBOARD_MIN_SHARE_PERCENT": "1",
+    "DMS_NOTICE_RETRY_S": "1",
+    "DMS_NOTICE_RETRY_MAX_S": "4",
+    "DMS_NOTICE_TROUBLES_S": "2",
+    "DMS_GRANTS_LOOK_S": "3",
+    "DMS_PEER_HELLO_S": "3",
+}
+SMALL = ("--cpu", "0.05", "--ram", "64MiB", "--disk", "64MiB")
+
+
+@dataclass
+class Listener:
+    """The admin's webhook."""
+
+    hooks: Webhooks
+    secret: str
+
+    def about(self, name: str) -> list[str]:
+        """Return the kinds of the notices whose title has this word. A repeat counts once."""
+        documents = {got.id: got.verified(self.secret) for got in list(self.hooks.got)}.values()
+        return [one["type"] for one in documents if name in one["data"]["title"].split()]
+
+    def hears(self, name: str, *kinds: str) -> None:
+        """Wait for notices of these kinds, and no others."""
+        wait_for(lambda: len(self.about(name)) >= len(kinds), timeout_s=240, what=f"{kinds} of {name}")
+        assert self.about(name) == list(kinds)
+
+
+@pytest.fixture(scope="module")
+def site() -> Iterator[Site]:
+    with running_site(QUICK) as running:
+        working.onboard_when_free(running)
+        yield running
+        working.leave_nothing(running)
+
+
+@pytest.fixture(scope="module")
+def listener(site: Site) -> Iterator[Listener]:
+    with Webhooks() as hooks:
+        yield Listener(hooks, site.ask("/dms/notice/channel/add", Name="hook", SecretURL=hooks.url)["Secret"])
+
+
+def named(name: str, command: str, kind: str = "task", **changes: Any) -> dict[str, Any]:
+    return working.ensemble(command, kind=kind, **changes) | {"metadata": {"name": name}}
+
+
+def test_only_the_runs_that_nobody_watches_are_told(
+    site: Site, listener: Listener, window: Visitor, tmp_path: Path
+) -> None:
+    done = site.cli("run", "--name", "attached", *SMALL, working.IMAGE, "sh", "-c", "exit 3", check=False)
+    assert done.returncode == 3, done.stderr
+    file = tmp_path / "waited.yaml"
+    file.write_text(json.dumps({"version": "V1"} | named("waited", "true")))
+    site.cli("deploy", "-f", str(file), "--wait")
+
+    shown = working.deploy(site, named("shown", "until [ -e /tmp/go ]; do sleep 0.2; done; exit 4"))
+    working.reached(site, shown, "Running")
+    page = window.open(f"/deployments/{shown}/logs/")
+    page.wait_for_selector("html[data-live=on]")
+    site.cli("exec", shown, "one", "--", "touch", "/tmp/go", check=False)
+    expect(page.get_by_text("Failed").first).to_be_visible(timeout=60_000)
+
+    working.deploy(site, named("good", "true"))
+    working.deploy(site, named("bad", "exit 5"))
+    listener.hears("good", "ended")
+    listener.hears("bad", "failed")
+    assert [listener.about(name) for name in ("attached", "waited", "shown")] == [[], [], []]
+
+
+def test_an_end_is_told_although_the_site_and_the_receiver_were_down(site: Site, listener: Listener) -> None:
+    listener.hooks.down()
+    working.reached(site, working.deploy(site, named("night", "exit 1")), "Failed")
+    working.kill(site, working.node_worker(site))
+    site.cli("down")
+    site.up()
+    wait_for(
+        lambda: any(
+            one["State"] == "waiting" and one["Tries"]
+            for one in site.ask("/dms/notice/delivery/list")["Deliveries"]
+        ),
+        timeout_s=120,
+        what="a try",
+    )
+    listener.hooks.up()
+    listener.hears("night", "failed")
+
+
+def test_the_troubles_of_services_are_one_notice_each(site: Site, listener: Listener) -> None:
+    restart = {"max": 1000, "backoff": "1s", "backoff_max": "1s"}
+    loop = working.deploy(
+        site, named("loop", "exit 1", "service", failure_recovery="one_for_one", restart=restart)
+    )
+    listener.hears("loop", "restarting")
+
+    web = working.deploy(site, named("web", "exec sleep 900", "service"))
+    working.reached(site, web, "Running")
+    working.call(site, "update", ID=web, Ensemble=json.dumps(named("web", "exit 2", "service")))
+    listener.hears("web", "went_back")
+    assert listener.about("loop") == ["restarting"]
+    working.shut_down(site, loop)
+
+    site.ask("/dms/node/drain", Move=True)
+    listener.hears("web", "went_back", "must_move")
+    site.ask("/dms/node/drain", Drain=False)
+
+    whole = {"cpu": {"cores": 1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
+    late = named("late", "exec sleep 900", "service", resources=whole) | {"max_runtime": "45s"}
+    waiting = working.deploy(site, late, Queue=True)
+    wait_for(lambda: site.read(f"/deployments/{waiting}/")["queued_at"], what="its place in the queue")
+    working.shut_down(site, web)
+    listener.hears("late", "left_queue", "nearly_used", "ended")
+    assert (listener.about("loop"), listener.about("web")) == (["restarting"], ["went_back", "must_move"])
+
+
+def test_the_operator_hears_of_a_grant_and_of_a_site_that_went_silent(site: Site, listener: Listener) -> None:
+    site.ask("/dms/user/add", Name="bob", Role="deployer")
+    site.cli("cap", "grant", "bob", "/public", "--expiry", "60s")
+    with running_site() as other:
+        other.cli("join", site.json("invite")["Link"], "--yes")
+    listener.hears("lost", "site_lost")
+    listener.hears("bob", "expiring")
