@@ -54,6 +54,7 @@ from deployments.queue.views import SET_WEIGHT
 from deployments.queue.views import queue as queue_page
 from deployments.remote import admin as _remote  # noqa: F401  (Django finds only this module by itself)
 from deployments.rules.events import EventKind
+from deployments.schedule import admin as _schedule  # noqa: F401
 from deployments.subnet import admin as _subnet  # noqa: F401
 from deployments.transfer import admin as _transfer  # noqa: F401
 from deployments.views import (

@@ -43,6 +43,7 @@ from deployments.services.timeline import notices_of
 from deployments.services.unconfirmed_ends import unreached
 from deployments.sharing.teams import demand_owner, own_team, team_set
 from deployments.submit import deployment_submit, name_of, read_given, warnings_before
+from deployments.version.hours import rest_end
 from node.actors.registry import Call, behavior
 from node.actors.rules.message import Message
 
@@ -317,8 +318,11 @@ def deployment_shutdown(
     A name also stops the new version that is about to replace the deployment; an id stops only that deployment.
     """
     deployment = deployment_get(call.invoker, request.id, to=call.path)
+    rested = rest_end(deployment)
     if deployment.status in states.TERMINAL and unreached(deployment):
         parts_ask_end(deployment)
+        return messages.DeploymentShutdownResponse(ok=True)
+    if deployment.status in states.TERMINAL and rested:
         return messages.DeploymentShutdownResponse(ok=True)
     if deployment.status in states.TERMINAL:
         raise Refusal(

@@ -172,6 +172,15 @@ RULES: list[Rule] = [
         why="a half-made copy is deleted a day after its site last worked on it",
         by=incoming_forget,
     ),
+    Stays(
+        model="deployments.Schedule",
+        why="at most `schedules_max_count` for each person, and hours of services",
+    ),
+    Follows(
+        model="deployments.ScheduleRun",
+        why="each new run deletes those before the newest `schedule_runs_kept`",
+        parent="deployments.Schedule",
+    ),
     Stays(model="deployments.QueueGroup", why="one for each person and team that has used the site"),
     Stays(model="deployments.PriceLimit", why="one for each person who has set a limit"),
     Stays(model="deployments.AcceptedSite", why="one for each person and each site that they accept"),

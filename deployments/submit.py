@@ -16,6 +16,7 @@ from django.db.models import Q
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import demand_room
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.bids.rules.request import PARTS_SINCE
 from deployments.bids.services.bidding import demand_of
@@ -43,6 +44,7 @@ from deployments.services.confinement import refuse_forbidden
 from deployments.services.stop import ADVANCE as ADVANCE
 from deployments.services.succession import predecessors_take, succession_record
 from deployments.services.timeline import announce, record
+from deployments.version.hours import hours_follow
 from deployments.version.services import version_create
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, volumes_adopted
@@ -85,6 +87,13 @@ def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
     """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
+    if ensemble.timing.schedule:
+        raise Refusal(
+            "ensemble_has_schedule",
+            "the ensemble has a `schedule`, so it is no single deployment",
+            status=422,
+            hint=f"{DMS} deploy makes a schedule of it, as /dms/node/deployment/schedule/set does",
+        )
     if allowances_needed(ensemble_document(ensemble)) and not _others_asked(owner, ensemble):
         refuse_forbidden(ensemble, node, owner)
     demand_bundles(owner, ensemble)
@@ -134,7 +143,7 @@ def deployment_submit(
     refuse_unready(owner, node, config)
     config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
-    wait_s = _queue_seconds(queue_s) if queue else None
+    wait_s = queue_seconds(queue_s) if queue else None
     if queue:
         refuse_full(node, owner)
     called = name_of(config, name)
@@ -179,6 +188,8 @@ def deployment_submit(
         succession_record(deployment, before)
         if not before:
             publications_pass_on(deployment, config, replaces=replace_same, now=now)
+        if config.timing.hours:
+            hours_follow(deployment, config)
         announce(deployment)
         wake(ADVANCE, deployment.pk, queue="orchestrator")
     return deployment
@@ -230,7 +241,8 @@ def bound_runtime(owner: Identity, config: Ensemble) -> tuple[Ensemble, list[str
     return replace(config, max_runtime_ns=limit * 10**9), [text]
 
 
-def _queue_seconds(requested: float | None) -> float:
+def queue_seconds(requested: float | None) -> float:
+    """Return the time that a deployment may wait in the queue, by default a day; refuse impossible ones."""
     seconds = NUMBERS.queue_wait_s if requested is None else requested
     if not 0 < seconds <= NUMBERS.queue_wait_max_s:
         raise Refusal(

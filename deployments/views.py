@@ -14,6 +14,7 @@ from deployments.consent.rules import CONSENT_NEEDED
 from deployments.consent.views import accept_posted
 from deployments.pages.allowances import give_posted
 from deployments.pages.listing import COLUMNS, listing, origins
+from deployments.pages.schedules import schedule_lines
 from deployments.selectors import visible_to
 from node.actors import invocation
 from node.capability.rules.money import ABOVE_LIMIT
@@ -36,8 +37,11 @@ def deployment_list(request: HttpRequest) -> HttpResponse:
     """Show the deployments that the person may see, filtered and sorted by the query."""
     demand(request, LIST)
     identity = identity_of(request)
+    schedules, more_schedules = schedule_lines(identity, request.GET.dict())
     context = {
         "listing": listing(identity, request.GET.dict()),
+        "schedules": schedules,
+        "more_schedules": more_schedules,
         "origins": origins(identity),
         "columns": COLUMNS,
         "may_deploy": invocation.may(identity, NEW),

@@ -27,6 +27,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("volumes/", include("deployments.browse.urls")),
     path("volumes/", include("deployments.backup.urls")),
     path("images/", include("deployments.image.urls")),
+    path("schedules/", include("deployments.schedule.urls")),
     path("secrets/", include("deployments.secret.urls")),
     path("vm-images/", include("deployments.vm.urls")),
     path("queue/", include("deployments.queue.urls")),

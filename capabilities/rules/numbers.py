@@ -240,6 +240,12 @@ class Numbers(BidNumbers):
     deployment_min_time_s: float = 0.0
     deployment_deadline_s: float = 600.0
     deployment_deadline_max_s: float = 86_400.0
+    schedule_look_s: float = 5.0
+    schedule_every_min_s: float = 10.0
+    schedule_late_s: float = 300.0  # a due time that nobody has seen by then counts as missed
+    schedule_waiting_max: int = 100
+    schedule_runs_kept: int = 50
+    schedules_max_count: int = 100  # of one person
     queue_wait_s: float = 86_400.0
     queue_wait_max_s: float = 7 * 86_400.0
     queue_max: int = 2_000

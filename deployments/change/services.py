@@ -27,6 +27,7 @@ from deployments.models import Deployment, Version
 from deployments.quota.services import enforce
 from deployments.rules import states
 from deployments.submit import completed, notices_record, refuse_unready
+from deployments.version.hours import hours_follow
 from deployments.version.selectors import ensemble_in, wanted_in
 from deployments.version.services import version_next
 from deployments.volume.places import names_mounted
@@ -62,6 +63,11 @@ def change_of(
 ) -> Change:
     """Check an ensemble as the next version. Raise Refusal if it could never run, or if its author may not write it."""
     refuse_change(deployment)
+    if deployment.run_of:
+        hint = (
+            f"keep `schedule` in its file to change the schedule, or delete that first: {DMS} schedule delete"
+        )
+        raise Refusal("run_of_a_schedule", f"{deployment.name} is a run of a schedule", status=409, hint=hint)
     owner, wanted, guest = deployment.owner, ensemble_in(deployment.version_id), is_guest(deployment, author)
     ensemble = names_adopted(ensemble, wanted)
     if guest:
@@ -115,6 +121,8 @@ def change_apply(
                 deployment_start(
                     deployment.pk, actor=author.did, name=author.name, now=now, deadline_s=deadline_s
                 )
+                if ensemble.timing.hours:
+                    hours_follow(deployment, ensemble)
             return None
         if base is not None and base != deployment.version.number:
             raise _conflict(deployment, base)

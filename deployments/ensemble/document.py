@@ -13,6 +13,8 @@ from deployments.ensemble import model
 from deployments.ensemble.units import centicores
 from node.machine.rules.binding import read_binding, written
 
+_UNTIMED = asdict(model.Timing())
+
 
 def ensemble_document(ensemble: model.Ensemble) -> dict[str, Any]:
     """Return `{"V1": {...}}` with those optional members that are set."""
@@ -36,6 +38,7 @@ def ensemble_document(ensemble: model.Ensemble) -> dict[str, Any]:
         "spread_evenly": ensemble.spread_evenly,
         "weights": dict(ensemble.weights),
         "egress": ensemble.egress,
+        **{key: str(value) for key, value in asdict(ensemble.timing).items() if value != _UNTIMED[key]},
     }
     return {"V1": {key: value for key, value in body.items() if value or key in ("allocations", "nodes")}}
 
@@ -209,6 +212,13 @@ def ensemble_of(document: Mapping[str, Any]) -> model.Ensemble:
             spread_evenly=body.get("spread_evenly", False),
             weights=dict(body.get("weights", {})),
             egress=body.get("egress", ""),
+            timing=model.Timing(
+                schedule=body.get("schedule", ""),
+                hours=body.get("hours", ""),
+                time_zone=body.get("time_zone", ""),
+                if_running=model.IfRunning(body.get("if_running", _UNTIMED["if_running"])),
+                if_missed=model.IfMissed(body.get("if_missed", _UNTIMED["if_missed"])),
+            ),
         )
     except (KeyError, TypeError, AttributeError, ArithmeticError, binascii.Error) as fault:
         raise ValueError(f"not a V1 ensemble document: {type(fault).__name__}: {fault}") from None

@@ -390,6 +390,33 @@ class ContractSpec:
     requestor: str = ""
 
 
+class IfRunning(StrEnum):
+    """The fate of a scheduled run while the last one has not ended."""
+
+    SKIP = "skip"
+    QUEUE = "queue"
+    REPLACE = "replace"
+
+
+class IfMissed(StrEnum):
+    """The runs that a schedule makes up for after the site was down."""
+
+    ONCE = "once"
+    SKIP = "skip"
+    ALL = "all"
+
+
+@dataclass(frozen=True, slots=True)
+class Timing:
+    """When an ensemble runs: anew at the times of a `schedule`, or during `hours`. The fields are root members."""
+
+    schedule: str = ""
+    hours: str = ""
+    time_zone: str = ""
+    if_running: IfRunning = IfRunning.SKIP
+    if_missed: IfMissed = IfMissed.ONCE
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ensemble:
     """A whole ensemble, valid by construction when it comes out of `parse`."""
@@ -410,6 +437,7 @@ class Ensemble:
     spread_evenly: bool = False
     weights: Mapping[str, float] = field(default_factory=dict)
     egress: str = ""
+    timing: Timing = Timing()
 
     @property
     def sealed(self) -> bool:

@@ -19,7 +19,7 @@ from deployments.ensemble.effects import Effects, effects
 from deployments.ensemble.members import root_members
 from deployments.ensemble.members.allocations import Roots, read_allocation
 from deployments.ensemble.members.fields import Context, Fields
-from deployments.ensemble.members.lifetime import read_max_runtime
+from deployments.ensemble.members.lifetime import read_max_runtime, read_timing
 from deployments.ensemble.members.nodes import read_node
 from deployments.ensemble.members.replicas import check_replicas
 from deployments.ensemble.members.volumes import named
@@ -108,6 +108,12 @@ def parse(text: str | bytes, *, filename: str = "", numbers: Numbers = NUMBERS) 
     root = load(text, report, numbers=numbers)
     parsed = _parsed(root, report, numbers)
     return _with_name(parsed, filename) if filename else parsed
+
+
+def has_schedule(text: str) -> bool:
+    """Say whether an ensemble has `schedule`. Most do not have the word, and need not be parsed again."""
+    ensemble = parse(text).ensemble if "schedule" in text else None
+    return ensemble is not None and bool(ensemble.timing.schedule)
 
 
 def parse_document(document: MappingABC[str, Any], *, numbers: Numbers = NUMBERS) -> Parsed:
@@ -229,6 +235,7 @@ def _read(root: Mapping, report: Report, numbers: Numbers) -> Ensemble:
         spread_evenly=bool(top.boolean("spread_evenly")),
         weights=root_members.read_weights(top),
         egress=top.choice(EGRESS, (NO_EGRESS,), ""),
+        timing=read_timing(top, allocations.values()),
     )
     consistency.check(ensemble, top)
     check_replicas(ensemble, top, numbers.ensemble_max_allocations)

@@ -20,6 +20,7 @@ from deployments.ensemble.model import (
     AllocationSpec,
     Ensemble,
     SupervisorSpec,
+    Timing,
 )
 from node.machine.rules.binding import is_loopback
 
@@ -62,6 +63,7 @@ def part_of(ensemble: Ensemble, names: Collection[str]) -> Ensemble:
         scripts={name: text for name, text in ensemble.scripts.items() if name in scripts},
         supervisor=supervisor,
         max_runtime_ns=0,
+        timing=Timing(),
     )
 
 

@@ -23,7 +23,7 @@ from deployments.formats.entries import FOLDER, LINK, text_of
 from deployments.formats.ignore import Ignored
 from deployments.formats.repository import Repository
 from deployments.formats.results import Left
-from deployments.models import Allocation, Array, Hook, Version, VmImage
+from deployments.models import Allocation, Array, Hook, Schedule, Version, VmImage
 from deployments.outside import OUTSIDE, Fetched, FileStore, ResultSource
 from deployments.rules.events import EventKind
 from deployments.rules.states import ArrayState
@@ -141,7 +141,8 @@ def files_in_use() -> set[str]:
     hooked = _files_of(Version.objects.filter(pk__in=Hook.objects.values("deployment__version")))
     # The tasks of an array that are not done may run, also long after its end.
     arrays = Array.objects.exclude(state=ArrayState.COMPLETED)
-    return _files_of(versions_in_use(deployments)) | _files_of(arrays) | earlier | hooked | set(named)
+    later = _files_of(arrays) | _files_of(Schedule.objects.exclude(ensemble={}))
+    return _files_of(versions_in_use(deployments)) | later | earlier | hooked | set(named)
 
 
 def files_kept() -> set[str]:
@@ -149,7 +150,7 @@ def files_kept() -> set[str]:
     return _files_of(versions_kept(startable_deployments()))
 
 
-def _files_of(rows: QuerySet[Version] | QuerySet[Array]) -> set[str]:
+def _files_of(rows: QuerySet[Version] | QuerySet[Array] | QuerySet[Schedule]) -> set[str]:
     documents = rows.values_list("ensemble", flat=True).iterator()
     bodies = (body for document in documents for body in document["V1"]["allocations"].values())
     return {digest for body in bodies for digest in _files(body["execution"].get("params") or {})}

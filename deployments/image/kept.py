@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from django.db.models import Q
+from django.db.models import Max, Q
 
 from deployments.allocation.services.kept import startable_deployments
+from deployments.ensemble.document import ensemble_of
 from deployments.ensemble.members.container import BUILD
 from deployments.image.rules import ALWAYS, Ran, sources_of
 from deployments.image.selectors import images_of
-from deployments.models import Allocation
+from deployments.models import Allocation, Schedule, ScheduleRun
 from deployments.rules.states import Desired
 from deployments.services.timeline import node_notice
 from deployments.version.selectors import ensemble_in, versions_in_use, versions_kept
@@ -89,3 +90,19 @@ def images_kept_on(node: Node) -> set[str]:
         if (deployment, copy_of or name, revision or "") in kept
     ]
     return images_of(rows.filter(pk__in=keys)) if keys else set()
+
+
+def images_scheduled_on(node: Node) -> set[str]:
+    """Return the images that schedules name, and those that their last runs and resting services had on a node."""
+    documents = Schedule.objects.exclude(ensemble={}).values_list("ensemble", flat=True)
+    specs = (spec for document in documents for spec in ensemble_of(document).allocations.values())
+    named = {str(spec.execution.params.get("image", "")) for spec in specs if spec.executor == "docker"}
+    last = ScheduleRun.objects.exclude(deployment=None).order_by().values("schedule").annotate(last=Max("pk"))
+    rows = Allocation.objects.filter(
+        Q(deployment__in=ScheduleRun.objects.filter(pk__in=last.values("last")).values("deployment"))
+        | Q(deployment__in=Schedule.objects.filter(resting=True).values("service")),
+        node=node,
+        executor="docker",
+        current=True,
+    )
+    return (named - {""}) | images_of(rows)

@@ -16,7 +16,7 @@ from deployments.models.deployment import DOCUMENTS, OF_ARRAY, UNLISTED, Deploym
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
 from deployments.models.price import PriceLimit
-from deployments.models.queue import QueueGroup
+from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part, Share
 from deployments.models.secret import AllocationSecrets, Secret
@@ -57,6 +57,8 @@ __all__ = [
     "QueueGroup",
     "Quota",
     "Router",
+    "Schedule",
+    "ScheduleRun",
     "Secret",
     "ServiceToken",
     "Share",

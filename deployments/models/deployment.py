@@ -27,8 +27,8 @@ from node.volume.people import KEY_LENGTH
 UNLISTED = ("reasons",)
 # The same for lists of what belongs to deployments.
 DOCUMENTS = (*UNLISTED, "demand")
-# The beginning of `Deployment.series` for the tasks of an array.
-OF_ARRAY = "array:"
+# The beginning of `Deployment.series` for the tasks of an array, and for the runs of a schedule.
+OF_ARRAY, OF_SCHEDULE = "array:", "schedule:"
 
 
 class Deployment(Recorded):
@@ -270,6 +270,11 @@ class Deployment(Recorded):
     def is_array_task(self) -> bool:
         """Whether it is one try of a task of an array."""
         return self.series.startswith(OF_ARRAY)
+
+    @property
+    def run_of(self) -> str:
+        """The id of the schedule of which it is a run; empty if it is none."""
+        return self.series.removeprefix(OF_SCHEDULE) if self.series.startswith(OF_SCHEDULE) else ""
 
     @property
     def stopping(self) -> bool:

@@ -39,6 +39,7 @@ _SEE = (
     "/dms/node/deployment/info/history",
     "/dms/node/deployment/info/move",
     "/dms/node/deployment/info/network",
+    "/dms/node/deployment/info/schedule",  # its hours
     "/dms/node/deployment/logs",
     "/dms/node/deployment/manifest",
     "/dms/node/deployment/status",
@@ -62,6 +63,8 @@ _MANAGE = (
     "/dms/node/container/stop",
     "/dms/node/deployment/delete",
     "/dms/node/deployment/publish",
+    "/dms/node/deployment/schedule/pause",  # its hours
+    "/dms/node/deployment/schedule/resume",
     "/dms/node/deployment/share",  # only to read the list: the owner changes it
     "/dms/node/deployment/shutdown",
     "/dms/node/deployment/start",

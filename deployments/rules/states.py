@@ -51,6 +51,16 @@ class Desired(StrEnum):
     RETIRE = "retire"  # it never runs again
 
 
+class RunState(StrEnum):
+    """The result of a due time of a schedule. Once it has started, its deployment tells more."""
+
+    WAITING = "waiting"
+    STARTED = "started"
+    SKIPPED = "skipped"
+    MISSED = "missed"
+    REFUSED = "refused"
+
+
 class PartState(StrEnum):
     """How far the job at another site is, as its orchestrator knows."""
 

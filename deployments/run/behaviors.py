@@ -8,13 +8,12 @@ from pydantic import Field
 
 from capabilities.rules.refusal import Refusal
 from deployments.consent.rules import Machines
-from deployments.consent.selectors import allowed_sites_of
 from deployments.messages import MACHINES_SAYS
 from deployments.models import Deployment
 from deployments.price.services import demand_agreement
 from deployments.rules.names import name_of
 from deployments.run.rules import Command
-from deployments.run.services import one_off_given
+from deployments.run.services import machines_beside, one_off_given
 from deployments.selectors import deployment_get
 from deployments.submit import deployment_submit, read_given
 from deployments.version.selectors import ensemble_in
@@ -78,7 +77,7 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
     given = one_off_given(
         call.invoker, deployment, ensemble, request.service, command, dependencies=not request.no_dependencies
     )
-    machines = request.machines or _inherited(deployment)
+    machines = request.machines or machines_beside(deployment)
     demand_agreement(call.invoker, call.node, given, agreed=request.agreed, machines=machines)
     project = deployment.name if deployment else name_of(ensemble)
     made = deployment_submit(
@@ -92,13 +91,6 @@ def deployment_run(call: Call, request: RunRequest) -> RunResponse:
         machines=machines,
     )
     return RunResponse(ensemble_id=made.pk)
-
-
-def _inherited(deployment: Deployment | None) -> Machines:
-    """Return the choice of a deployment for a command with its secrets. The command does not belong to its team."""
-    if deployment is None:
-        return Machines.ANY
-    return Machines.OWN if allowed_sites_of(deployment).own_only else Machines(deployment.machines)
 
 
 def _own(call: Call, key: str) -> Deployment:

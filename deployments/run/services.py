@@ -5,6 +5,8 @@ from __future__ import annotations
 from capabilities.models import Identity
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
+from deployments.consent.rules import Machines
+from deployments.consent.selectors import allowed_sites_of
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import HEALTHY, STARTED, AllocationSpec, Ensemble
 from deployments.ensemble.parts import with_environment
@@ -39,6 +41,13 @@ def one_off_given(
     return read_given(
         ensemble_document(one_off(ensemble, spec, command, of=of, peer=_peer(ensemble, spec, rows)))
     )
+
+
+def machines_beside(deployment: Deployment | None) -> Machines:
+    """Return the choice of a deployment for a command with its secrets. The command does not belong to its team."""
+    if deployment is None:
+        return Machines.ANY
+    return Machines.OWN if allowed_sites_of(deployment).own_only else Machines(deployment.machines)
 
 
 def _peer(ensemble: Ensemble, spec: AllocationSpec, rows: list[Allocation]) -> str:

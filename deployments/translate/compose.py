@@ -24,6 +24,7 @@ from deployments.translate.network.container_names import add_container_names
 from deployments.translate.network.joined import Networks, join_networks
 from deployments.translate.notes import (
     LEFT_OUT,
+    OWN,
     Files,
     Folders,
     Notes,
@@ -154,6 +155,8 @@ def _translated(
         made.tree["spread_evenly"] = True
     if whole.egress:
         made.tree["egress"] = whole.egress
+    made.tree |= whole.timing
+    made.places |= {key: (f"{OWN}.{key}", top.mark(OWN)) for key in whole.timing}
     if sources.external:
         made.tree.setdefault("metadata", {})[EXTERNAL_VOLUMES] = " ".join(sources.external)
     return _proved(made, notes)

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import PurePosixPath
 from typing import Final
 
+from capabilities.rules.product import DMS
+from deployments.ensemble.members.lifetime import TIMING
 from deployments.ensemble.model import EGRESS, NO_EGRESS, SHARED_NETWORK
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
@@ -40,10 +42,11 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """The `x-dms` of a project: whether it is spread over machines, and its ensemble's `egress`."""
+    """The `x-dms` of a project: whether it is spread over machines, and its ensemble's `egress` and times."""
 
     spread: bool = False
     egress: str = ""
+    timing: Mapping[str, str] = field(default_factory=dict)
 
 
 def read_whole(top: Part) -> Whole:
@@ -51,14 +54,16 @@ def read_whole(top: Part) -> Whole:
     own = top.part(OWN)
     if own is None:
         return Whole()
-    found = Whole(_switch(own, "spread"), own.text(EGRESS))
+    found = Whole(
+        _switch(own, "spread"), own.text(EGRESS), {key: text for key in TIMING if (text := own.text(key))}
+    )
     if found.egress not in ("", NO_EGRESS):
         said = f"{found.egress[:40]!r} is no egress"
         own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), said, f"write {NO_EGRESS}, or leave it out")
     for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
         own.take(key)
         own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")
-    own.rest(known=_OF_SERVICE | {EGRESS})
+    own.rest(known=_OF_SERVICE | {EGRESS, *TIMING})
     return found
 
 
@@ -74,6 +79,10 @@ def read_place(service: Part) -> Place:
     if own.take(EGRESS) is not None:
         hint = f"move it to the `{OWN}` at the top, or put the service into an internal network"
         own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), f"only the whole project has `{EGRESS}`", hint)
+    for key in TIMING:
+        if own.take(key) is not None:
+            hint = f"move it to the `{OWN}` at the top; {DMS} run --service NAME --schedule runs one service"
+            own.notes.refuse(own.at(key), own.mark(key), f"only the whole project has `{key}`", hint)
     wishes = {"peer": own.text("peer"), "location": _location(own)}
     given = {key: value for key, value in wishes.items() if value}
     found = Place(name, given, _switch(own, "spread"), _switch(own, "group"), _backup(own))

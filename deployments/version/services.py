@@ -13,7 +13,8 @@ from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import COMPLETED, Ensemble
 from deployments.models import Allocation, Deployment, Version
 from deployments.rules.states import Desired
-from deployments.version.selectors import ensemble_in, has_run, versions_in_use, versions_kept
+from deployments.version.hours import hours_follow
+from deployments.version.selectors import ensemble_in, has_run, readable, versions_in_use, versions_kept
 
 
 def version_create(
@@ -94,9 +95,11 @@ def version_add(deployment: Deployment, ensemble: Ensemble, *, source: str = "",
 
 def version_want(deployment: Deployment, version: Version) -> None:
     """Make one of its versions the wanted one of a locked deployment. Instances that stay get its order."""
+    before, ensemble = readable(deployment.version_id), ensemble_in(version.pk)
     deployment.version = version
     Deployment.objects.filter(pk=deployment.pk).update(version=version)
-    ensemble = ensemble_in(version.pk)
+    if ensemble.timing.hours or (before and before.timing.hours):
+        hours_follow(deployment, ensemble)
     depth = levels(ensemble)
     staying = deployment.instances.exclude(desired=Desired.RETIRE).filter(name__in=list(depth))
     for key, name, *had in staying.values_list("pk", "name", "level", "awaited_to_end"):

@@ -89,6 +89,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "dmsweb.cli.array.verbs:array",
         "Follow arrays of tasks, fetch their results, run failed ones again.",
     ),
+    "schedule": ("dmsweb.cli.run.schedule:schedule", "List, run, pause, change or delete schedules."),
     "deploy": ("dmsweb.cli.deployment.deploy:deploy", "Deploy an ensemble."),
     "apply": ("dmsweb.cli.change.apply:apply", "Create a deployment, or change it to its next version."),
     "history": ("dmsweb.cli.change.versions:history", "List the versions of a deployment, or compare two."),
@@ -232,7 +233,7 @@ VERBS: dict[str, tuple[str, str]] = {
 # The sections of `--help`, with the verbs of each.
 SECTIONS = {
     "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
-    "Deploy": "run deploy array compose plan ask-above validate translate vm",
+    "Deploy": "run deploy array schedule compose plan ask-above validate translate vm",
     "Change": "apply history rollback scale promote move hook",
     "Look": "ps ls get show inspect logs wait stats subnet top queue notice",
     "Control": "stop start restart share cancel shutdown delete rm prune",

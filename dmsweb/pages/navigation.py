@@ -42,6 +42,7 @@ SECTIONS: Final = {
             "d",
             below=(Page("Queue", "queue", needs="/dms/node/queue/list"),),
         ),
+        Page("Schedules", "schedules", "calendar-time", f"{DEPLOYMENTS}/schedules"),
         Page(
             "Volumes",
             "volumes",

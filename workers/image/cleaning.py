@@ -17,7 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble.model import AllocationType
-from deployments.image.kept import images_kept_on, images_running
+from deployments.image.kept import images_kept_on, images_running, images_scheduled_on
 from deployments.image.selectors import images_awaited_on, images_used_on
 from deployments.secret.services import login_of
 from node.image.rules import Stored, asked_for, counted, expendable
@@ -157,11 +157,11 @@ def _stored(node: Node, seen: Iterable[Seen]) -> list[Stored]:
     """Return the images with what uses them now: containers, and allocations that have not ended.
 
     An image for which a deployment waits counts as just used: it does not expire, and is the last to give up its room.
-    Those of the last versions do not expire either, and go just before it.
+    Those of the last versions and of schedules do not expire either, and go just before it.
     """
     names = _names(seen)
     asked, awaited = asked_for(images_used_on(node), names), asked_for(images_awaited_on(node), names)
-    kept = awaited | asked_for(images_kept_on(node), names)
+    kept = awaited | asked_for(images_kept_on(node) | images_scheduled_on(node), names)
     return [
         Stored(
             key=one.image_id,

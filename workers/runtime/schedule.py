@@ -29,6 +29,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "expire-commitments": every(
         "workers.tasks.monitor.expire_commitments", NUMBERS.commit_sweep_s, "monitor"
     ),
+    "schedules": every("workers.tasks.orchestrate.schedules", NUMBERS.schedule_look_s, "monitor"),
     "audit-seal": every("workers.tasks.monitor.seal_audit", NUMBERS.audit_seal_s, "monitor"),
     "roles": every("dmsweb.accounts.tasks.keep_roles", NUMBERS.grants_look_s, "monitor"),
     "grants": every("workers.tasks.monitor.grants", NUMBERS.grants_look_s, "monitor"),

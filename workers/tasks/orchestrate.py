@@ -15,13 +15,14 @@ from deployments.hook.applying import hook_apply, hooks_due
 from deployments.hook.calls import APPLY
 from deployments.models import Array, Hook
 from deployments.rules.states import ArrayState
+from deployments.schedule.clock import schedule_advance, schedules_sweep
 from deployments.services.series import FEED
 from node.models import Node
 from node.selectors import host_node
 from node.wake import NETWORK
 from workers.remote.results import awaited
 from workers.runtime.alone import alone
-from workers.runtime.pool import STEPS, Lane, holder_in, send_once
+from workers.runtime.pool import ASKS, STEPS, Lane, holder_in, send_once
 
 HOOKS = Lane("hooks", NUMBERS.git_fetches_at_once)
 
@@ -81,3 +82,17 @@ def hooks() -> None:
     """Send the hooks whose calls have waited for an update, for their next try, or for a lost message."""
     for key in hooks_due(timezone.now()):
         send_once(APPLY, key, queue=NETWORK)
+
+
+@shared_task
+@alone
+def schedules() -> None:
+    """Wake a worker for each schedule that is due."""
+    schedules_sweep(timezone.now())
+
+
+@shared_task
+@ASKS()
+def schedule_step(schedule_id: str) -> None:
+    """Store and start the due runs of a schedule. The price of a run may need the bids of other sites."""
+    schedule_advance(schedule_id, timezone.now())

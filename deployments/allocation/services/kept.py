@@ -11,7 +11,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.version import reaches
 from capabilities.selectors import site_context
 from deployments.ensemble.members.container import KEEP, KEEPING_SINCE
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Deployment, Schedule
 from deployments.rules import states
 from deployments.rules.failures import Cause
 from node.models import Peer
@@ -34,9 +34,11 @@ def resumable() -> QuerySet[Allocation]:
 
 
 def startable_deployments() -> QuerySet[Deployment]:
-    """Return the deployments that need their files and images: unfinished ones, and those with kept containers."""
+    """Return the deployments that need their files and images: unfinished, with kept containers, or with hours."""
     return Deployment.objects.filter(
-        Q(status__in=states.UNFINISHED) | Q(pk__in=resumable().values("deployment"))
+        Q(status__in=states.UNFINISHED)
+        | Q(pk__in=resumable().values("deployment"))
+        | Q(pk__in=Schedule.objects.filter(resting=True).values("service"), delete_wanted=False)
     )
 
 

@@ -1,11 +1,27 @@
-"""Read how long an allocation may run, and how often it may be restarted."""
+"""Read when an ensemble runs, how long an allocation may run, and how often it may be restarted."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Collection
+
 from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
 from deployments.ensemble import fragments
 from deployments.ensemble.members.fields import Fields, Shape, read_duration
-from deployments.ensemble.model import COMPLETED, CONDITIONS, READY_WHEN, STARTED, AllocationType, RestartSpec
+from deployments.ensemble.model import (
+    COMPLETED,
+    CONDITIONS,
+    READY_WHEN,
+    STARTED,
+    AllocationSpec,
+    AllocationType,
+    IfMissed,
+    IfRunning,
+    RestartSpec,
+    Timing,
+)
+from node.periodic.hours import Hours
+from node.periodic.rules import Recurrence, zone_named
 
 MEMBERS: fragments.Schema = {
     "max": fragments.COUNT | {"description": "restarts within the time; one more escalates"},
@@ -19,6 +35,17 @@ RESTART = Shape(
     MEMBERS.keys(),
     hints={"policy": "`restart` limits how often; `failure_recovery` decides whether to restart"},
 )
+TIMING: fragments.Schema = {
+    "schedule": fragments.text(
+        'deploy it anew at these times: a cron line, or an interval such as "every 1h"'
+    ),
+    "hours": fragments.text('run its services only in these hours, such as "mon-fri 08:00-18:00"'),
+    "time_zone": fragments.text("of schedule and hours, such as Europe/Berlin") | {"default": "UTC"},
+    "if_running": fragments.one_of(
+        tuple(map(str, IfRunning)), "a run is due while the last one runs", "skip"
+    ),
+    "if_missed": fragments.one_of(tuple(map(str, IfMissed)), "runs were due while the site was down", "once"),
+}
 MAX_RESTARTS = 1_000_000
 MAX_RETRY = 1_000
 
@@ -74,3 +101,29 @@ def read_ready_when(top: Fields, kind: str) -> str:
 def read_max_runtime(top: Fields) -> int:
     """Return the longest running time in nanoseconds, 0 for any."""
     return read_duration(top, "max_runtime", example="2h or 7d") or 0
+
+
+def read_timing(top: Fields, allocations: Collection[AllocationSpec]) -> Timing:
+    """Return the root members that say when an ensemble runs."""
+
+    def read(key: str, parse: Callable[[str], object]) -> str:
+        text = top.text(key)
+        try:
+            if text.strip():
+                parse(text)
+        except Refusal as refusal:
+            top.error(key, refusal.detail, refusal.hint)
+        return text
+
+    found = Timing(
+        schedule=read("schedule", Recurrence.parse),
+        hours=read("hours", Hours.parse),
+        time_zone=read("time_zone", zone_named),
+        if_running=IfRunning(top.choice("if_running", list(IfRunning), IfRunning.SKIP)),
+        if_missed=IfMissed(top.choice("if_missed", list(IfMissed), IfMissed.ONCE)),
+    )
+    if found.hours and found.schedule:
+        top.error("hours", "an ensemble has `hours` or a `schedule`, not both", "a cron line can name hours")
+    elif found.hours and allocations and all(spec.type == AllocationType.TASK for spec in allocations):
+        top.error("hours", "hours are for services, and this has only tasks", 'write `schedule: "0 8 * * *"`')
+    return found

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from deployments.ensemble import fragments
 from deployments.ensemble.members.allocations import SCHEMA as ALLOCATION
 from deployments.ensemble.members.fields import Context, Fields, Shape, fields, text_of
+from deployments.ensemble.members.lifetime import TIMING
 from deployments.ensemble.members.nodes import SCHEMA as NODE
 from deployments.ensemble.members.resources import SCHEMA as RESOURCES
 from deployments.ensemble.members.volumes import SCHEMA as VOLUME
@@ -85,6 +86,7 @@ MEMBERS: fragments.Schema = {
     },
     "escalation_strategy": fragments.one_of(ESCALATIONS, "when recovery fails"),
     "max_runtime": fragments.duration("the longest time from Running to its end"),
+    **TIMING,
     "spread": {"type": "boolean", "default": False, "description": "no two nodes on the same machine"},
     EGRESS: fragments.one_of((NO_EGRESS,), "none: the workloads reach nothing outside their deployment"),
     "spread_evenly": {

@@ -8,11 +8,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from django.http import HttpRequest
+from django.utils import timezone
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from deployments.ensemble import parse
 from deployments.ensemble.keywords import keywords
+from deployments.ensemble.model import Timing
+from deployments.ensemble.parse import has_schedule
 from deployments.pages.editor import converted
 from deployments.pages.examples import examples
 from deployments.pages.form import rules
@@ -21,6 +24,7 @@ from deployments.pages.form.draft import FORM, Draft, offered
 from deployments.pages.form.many import ARRAY_NEW, Many
 from deployments.pages.form.places import SizeOffer
 from deployments.pages.form.summary import Options, Planner
+from deployments.schedule.rules import CHOICES, in_zone, recurrence_of
 from deployments.secret.selectors import usable_by
 from deployments.sharing.teams import own_teams
 from deployments.template.library import FIRST
@@ -32,6 +36,7 @@ from node.selectors import own_site_name
 
 NEW: Final = "/dms/node/deployment/new"
 PLAN: Final = "/dms/node/deployment/plan"
+SCHEDULE_SET: Final = "/dms/node/deployment/schedule/set"
 SECRET_SET: Final = "/dms/node/deployment/secret/set"  # noqa: S105
 # The icons of our templates, in the order in which the page offers them.
 ICONS: Final = {
@@ -87,8 +92,10 @@ def answers(request: HttpRequest, draft: Draft, options: Options, *, asks: bool)
         "wrong": draft.fault.members.get("field", "") if draft.fault else "",
     }
     context |= _of_array(options.many, draft)
+    context |= _foreseen(options)
     with suppress(Refusal):
-        context["command"] = rules.command_for(converted(draft.source()), [*options.words, "--wait"])
+        words = options.words if options.when else [*options.words, "--wait"]
+        context["command"] = rules.command_for(converted(draft.source()), words)
     if not may(identity, PLAN):
         return context
     planner = Planner(identity, options, RecentBids(asks=asks))
@@ -112,6 +119,17 @@ def _of_array(many: Many, draft: Draft) -> dict[str, object]:
         return {"many": many, "many_fault": refusal}
 
 
+def _foreseen(options: Options) -> dict[str, object]:
+    """Return the form's schedule in words with its next times, or what is wrong with it."""
+    if not options.when:
+        return {}
+    try:
+        found = recurrence_of(Timing(options.when, time_zone=options.time_zone))
+    except Refusal as refusal:
+        return {"when_fault": refusal}
+    return {"when_words": found.words, "when_next": in_zone(found.coming(timezone.now(), 3), found.zone)}
+
+
 def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) -> dict[str, object]:
     """Return the context of the whole page; see `answers` for `asks`."""
     identity = identity_of(request)
@@ -126,6 +144,9 @@ def page(request: HttpRequest, draft: Draft, options: Options, *, asks: bool) ->
         "teams": own_teams(identity, NEW),
         "pooled": Peer.objects.exists(),
         "secrets": usable,
+        "may_schedule": may(identity, SCHEDULE_SET),
+        "scheduling": bool(options.when) or has_schedule(draft.text or ""),
+        "choices": CHOICES,
     }
     if draft.mode == FORM:
         context |= _rows(draft) | {"volumes": sorted(names_there(identity))}

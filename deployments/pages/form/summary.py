@@ -45,12 +45,28 @@ class Options:
     queue: bool = False
     replace: bool = False
     own_machines: bool = False
+    when: str = ""
+    time_zone: str = ""
+    if_running: str = ""
+    if_missed: str = ""
+
+    @property
+    def times(self) -> dict[str, str]:
+        """The members of a request for a schedule; none without `when`."""
+        chosen = {"TimeZone": self.time_zone, "IfRunning": self.if_running, "IfMissed": self.if_missed}
+        return {"When": self.when} | {key: one for key, one in chosen.items() if one} if self.when else {}
 
     @property
     def words(self) -> list[str]:
         """The same as options of the command line."""
         flags = {"--queue": self.queue, "--replace": self.replace, "--own-machines": self.own_machines}
-        values = {"--name": self.name, "--team": self.team}
+        values = {"--name": self.name, "--team": self.team, "--schedule": self.when}
+        if self.when:
+            values |= {
+                "--time-zone": self.time_zone,
+                "--if-running": self.if_running,
+                "--if-missed": self.if_missed,
+            }
         given = [word for name, value in values.items() if value for word in (name, value)]
         return [*given, *self.many.words, *(name for name, wanted in flags.items() if wanted)]
 

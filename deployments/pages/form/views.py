@@ -18,15 +18,17 @@ from deployments.consent.rules import CONSENT_NEEDED, Machines
 from deployments.consent.selectors import allowed_sites_for
 from deployments.consent.views import accept_posted
 from deployments.ensemble import Parsed, Problem, parse
+from deployments.ensemble.parse import has_schedule
 from deployments.ensemble.secrets import names_in
 from deployments.pages.allowances import BUTTON, give_posted, lacking_in_text, names_allowance
 from deployments.pages.editor import converted, problems_of, translated
 from deployments.pages.examples import examples
 from deployments.pages.form.draft import FORM, TEXT, Draft, begun, in_fields, posted
 from deployments.pages.form.many import ARRAY_NEW, Many
-from deployments.pages.form.page import NEW, PLAN, SECRET_SET, answers, page
+from deployments.pages.form.page import NEW, PLAN, SCHEDULE_SET, SECRET_SET, answers, page
 from deployments.pages.form.summary import Options
 from deployments.rules import states
+from deployments.schedule.rules import same_times
 from deployments.secret.selectors import usable_by
 from deployments.secret.services import secrets_missing
 from deployments.selectors import visible_to
@@ -134,9 +136,29 @@ def _begin(request: HttpRequest) -> HttpResponse:
         return _shown(
             request, draft, Options(name=row.name if runs else "", replace=runs, own_machines=stays)
         )
+    if key := query.get("schedule"):
+        return _of_schedule(request, draft, key)
     if example := next((one for one in examples() if one.name == query.get("example")), None):
         return _shown(request, replace(draft, text=example.source))
     return _edited(request, draft, TEXT) if query.get("mode") == TEXT else _shown(request, draft)
+
+
+def _of_schedule(request: HttpRequest, draft: Draft, key: str) -> HttpResponse:
+    """Show the ensemble of one of the person's schedules, to replace it. Times that its text has stay there."""
+    row = get_object_or_404(identity_of(request).schedules.filter(service=None, one_off={}), pk=key)
+    fields, written = in_fields(row.source), parse(row.source).ensemble
+    draft = fields if fields and fields.values.get("name") == row.name else replace(draft, text=row.source)
+    options = Options(
+        name=row.name,
+        team=str(row.team or ""),
+        replace=True,
+        own_machines=row.machines == Machines.OWN,
+        when="" if written and same_times(written.timing, row.timing) else row.when,
+        time_zone=row.time_zone,
+        if_running=row.if_running,
+        if_missed=row.if_missed,
+    )
+    return _shown(request, draft, options)
 
 
 def _edited(request: HttpRequest, draft: Draft, act: str) -> HttpResponse:
@@ -186,6 +208,10 @@ def _options(request: HttpRequest) -> Options:
         queue=bool(form.get("queue")),
         replace=bool(form.get("replace")),
         own_machines=form.get("machines") == Machines.OWN,
+        when=form.get("when", request.GET.get("when", "")).strip(),
+        time_zone=form.get("time_zone", getattr(request.user, "time_zone", "")).strip(),
+        if_running=form.get("if_running", ""),
+        if_missed=form.get("if_missed", ""),
     )
 
 
@@ -206,8 +232,11 @@ def _deploy(request: HttpRequest, draft: Draft) -> HttpResponse:
         payload = _payload(request, draft)
         give_posted(request, identity_of(request))
         accept_posted(request)
-        if many := _options(request).many:
-            return _run_array(request, payload, many)
+        options = _options(request)
+        if options.times or has_schedule(str(payload["Ensemble"])):
+            return _schedule(request, payload | options.times, options.many)
+        if options.many:
+            return _run_array(request, payload, options.many)
         answer = invoke(request, NEW, payload)
     except Refusal as refusal:
         if refusal.code == ABOVE_LIMIT:
@@ -228,6 +257,18 @@ def _run_array(request: HttpRequest, payload: dict[str, object], many: Many) -> 
         )
     shared = {key: value for key, value in payload.items() if key not in ("Queue", "Replace")}
     return redirect("array", invoke(request, ARRAY_NEW, shared | many.members)["Array"]["ID"])
+
+
+def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> HttpResponse:
+    """Store the ensemble as a schedule. Raise Refusal."""
+    if many:
+        hint = 'empty the fields of "Array" or of "Schedule"'
+        raise Refusal("invalid_array", "an array cannot have a schedule", status=422, hint=hint)
+    del payload["Queue"]  # every run waits for room
+    answer = invoke(request, SCHEDULE_SET, payload)
+    for warning in answer["Warnings"]:
+        messages.warning(request, warning)
+    return redirect("schedule", answer["Schedule"]["ID"])
 
 
 def _plan(request: HttpRequest, draft: Draft) -> HttpResponse:

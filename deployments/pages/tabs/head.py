@@ -14,7 +14,7 @@ from capabilities.caller import identity_of
 from capabilities.models import Identity
 from capabilities.services import is_root
 from deployments.array.selectors import arrays_visible_to
-from deployments.models import OF_ARRAY, Allocation, Array, Deployment, WebAddress
+from deployments.models import OF_ARRAY, Allocation, Array, Deployment, Schedule, WebAddress
 from deployments.open.selectors import Publication, publications_of
 from deployments.open.visits import address_of
 from deployments.pages.detail import DeploymentPage
@@ -25,8 +25,10 @@ from deployments.rules.sharing import Level
 from deployments.selectors import lacks_on, levels_of
 from deployments.sharing.selectors import Party, colleagues, parties
 from deployments.sharing.teams import own_teams
+from deployments.version.selectors import readable
 from node.actors import invocation
 from node.pages.rules.states import ACTIONS
+from node.periodic.hours import Hours
 
 SHARE: Final = "/dms/node/deployment/share"
 PATHS: Final = {
@@ -140,6 +142,20 @@ class Head:
         if self.alone:
             return f"{reverse('deployment-head', args=[self.deployment.pk])}?tab={self.tab}"
         return lasting_address(self.request, self.deployment)
+
+    @cached_property
+    def schedule(self) -> tuple[str, str] | None:
+        """The id of its schedule or its hours, and the words of the link there."""
+        if key := self.deployment.run_of:
+            return key, "Run of a schedule"
+        ensemble = readable(self.deployment.version_id)
+        if not (ensemble and ensemble.timing.hours):
+            return None
+        row = Schedule.objects.filter(service=self.deployment).first()
+        if row is None:
+            return None
+        state = "Hours paused" if row.paused else "Starts again" if row.resting else "Hours"
+        return row.pk, f"{state}: {Hours.parse(row.when, row.time_zone).words}"
 
     @cached_property
     def tabs(self) -> list[Tab]:

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from deployments.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.change.following import UPDATE, How, carry_out, change_options, tell_plan
 from dmsweb.cli.common.session import Session, verb
@@ -13,6 +14,7 @@ from dmsweb.cli.deployment.deploy import submit
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.files.luggage import Luggage
 from dmsweb.cli.files.volume_backups import volumes_save
+from dmsweb.cli.run.schedule import schedule_set
 
 
 @verb(
@@ -60,6 +62,14 @@ def apply(
     text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
     luggage.upload(session)  # the site compares the contents of files
     payload: dict[str, Any] = {"Ensemble": text, "Pull": pull, **machines(own=own_machines)}
+    if has_schedule(text):
+        if base or pull or backup or how.canary:
+            raise click.UsageError(
+                "a schedule has no versions, so it excludes --backup, --base, --canary and --pull"
+            )
+        payload = {"Ensemble": text, "Name": name, "Replace": True, "DeadlineSeconds": how.deadline}
+        schedule_set(session, payload | machines(own=own_machines) | {"DryRun": how.dry_run}, yes=how.yes)
+        return
     plan = session.call(f"{UPDATE}/plan", payload | {"Name": name})
     tell_plan(session, plan, how)
     if plan["ID"]:

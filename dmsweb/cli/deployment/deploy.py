@@ -8,6 +8,7 @@ import click
 from click.core import ParameterSource
 
 from capabilities.rules.product import DMS
+from deployments.ensemble.parse import has_schedule
 from dmsweb.cli.accounts.consent import machines, own_machines_option
 from dmsweb.cli.accounts.price import agreed, call_agreed, consent
 from dmsweb.cli.array.following import Follower, array_submit, tell_submitted
@@ -20,6 +21,7 @@ from dmsweb.cli.deployment.show import tell_placement, tell_public
 from dmsweb.cli.deployment.source import Source, source_options, text_of
 from dmsweb.cli.deployment.waiting import tell_end
 from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.run.schedule import schedule_set, timing_options
 
 
 @verb("deploy", help="Deploy an ensemble or a compose file. The site chooses the nodes that run it.")
@@ -60,6 +62,7 @@ from dmsweb.cli.files.luggage import Luggage
     "--timeout", type=Seconds(0), default=600.0, help="With --wait: seconds to wait; then exit code 3."
 )
 @array_options
+@timing_options
 @own_machines_option
 @agreed
 def deploy(
@@ -78,12 +81,15 @@ def deploy(
     wait: bool,
     timeout: float,
     array: Asked | None,
+    times: dict[str, str],
     own_machines: bool,
     yes: bool,
 ) -> None:
     """Invoke /dms/node/deployment/new."""
     if array is not None and (replace or queue_for is not None):
         raise click.UsageError("an array excludes --replace and --queue-for")
+    if times and array is not None:
+        raise click.UsageError("an array cannot have a schedule")
     luggage = Luggage(site=session)
     text, warnings = text_of(session, Source(files, profiles, env_files), luggage, strict=strict)
     yes = consent(session, text, yes=yes, own=own_machines)
@@ -110,6 +116,9 @@ def deploy(
             named = click.get_current_context().get_parameter_source("timeout") is ParameterSource.COMMANDLINE
             session.exit(Follower(session, made["ID"], array.into).to_the_end(timeout if named else None))
         tell_submitted(session, made)
+        return
+    if times or has_schedule(text):
+        schedule_set(session, payload | times, yes=yes)
         return
     submit(session, payload, warnings, yes=yes, timeout=timeout if wait else None)
 

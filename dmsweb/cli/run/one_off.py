@@ -14,18 +14,53 @@ from dmsweb.cli.deployment.project import meant, typed_project
 from dmsweb.cli.deployment.source import Source, text_of
 from dmsweb.cli.deployment.waiting import wait_for
 from dmsweb.cli.files.luggage import Luggage
+from dmsweb.cli.run.schedule import schedule_set
 
 RUN = "/dms/node/deployment/run"
 START_S = 600.0
+OF_ONE_OFF = ("ID", "Service", "Command", "Entrypoint", "Environment", "Results", "NoDependencies")
 
 
 def submit_one_off(
     session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
 ) -> dict[str, Any]:
-    """Start what the service depends on if that has ended, and submit the command.
+    """Start what the service depends on if that has ended, and submit the command."""
+    payload = _of_project(session, payload, deployment, files)
+    try:
+        return call_agreed(session, RUN, payload, yes=yes)
+    except Refusal as refusal:
+        if refusal.code != "dependency_not_ready":
+            raise
+        names = [reason["path"] for reason in refusal.problem()["errors"]]
+    session.output.log(f"waiting for {', '.join(names)}")
+    key = session.deployment(payload["ID"])["id"]
+    told = session.get(f"/deployments/{key}/events/", limit=1)["total"]
+    call_agreed(session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes)
+    wait_for(session, key, payload.get("DeadlineSeconds", START_S), told)
+    return call_agreed(session, RUN, payload, yes=yes)
 
-    The service comes from `files` or the compose file of this folder. With only `deployment`, it is the deployed one.
-    """
+
+def schedule_one_off(
+    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str], *, yes: bool
+) -> None:
+    """Make a schedule of the command. If the service is deployed, each run is like its version of that moment."""
+    payload = _of_project(session, payload, deployment, files)
+    if payload["ID"] and payload["Service"] in _services(session, payload["ID"]):
+        payload.pop("Ensemble", None)
+    del payload["Stdin"]
+    one_off = {name: payload.pop(name) for name in OF_ONE_OFF}
+    schedule_set(session, payload | {"OneOff": one_off}, yes=yes)
+
+
+def _services(session: Session, deployment: str) -> set[str]:
+    info = session.call("/dms/node/deployment/info", {"ID": deployment})
+    return {one["service"] for one in info["Allocations"]}
+
+
+def _of_project(
+    session: Session, payload: dict[str, Any], deployment: str, files: Sequence[str]
+) -> dict[str, Any]:
+    """Add the deployment, and the ensemble of `files` or this folder. With only `deployment`, there is none."""
     project = typed_project()
     if files or project.env_files or not deployment:
         if not files:
@@ -36,19 +71,7 @@ def submit_one_off(
         luggage.upload(session)
         payload = payload | {"Ensemble": text}
         deployment = deployment or _deployed(session, name_of(parse(text).required()))
-    payload = payload | {"ID": deployment}
-    try:
-        return call_agreed(session, RUN, payload, yes=yes)
-    except Refusal as refusal:
-        if refusal.code != "dependency_not_ready":
-            raise
-        names = [reason["path"] for reason in refusal.problem()["errors"]]
-    session.output.log(f"waiting for {', '.join(names)}")
-    key = session.deployment(deployment)["id"]
-    told = session.get(f"/deployments/{key}/events/", limit=1)["total"]
-    call_agreed(session, "/dms/node/deployment/start", {"ID": key, "AllocationNames": names}, yes=yes)
-    wait_for(session, key, payload.get("DeadlineSeconds", START_S), told)
-    return call_agreed(session, RUN, payload, yes=yes)
+    return payload | {"ID": deployment}
 
 
 def _deployed(session: Session, name: str) -> str:

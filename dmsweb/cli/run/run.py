@@ -31,6 +31,7 @@ from dmsweb.cli.files.results import Results, Wanted
 from dmsweb.cli.files.stdin import Feeder, comes, has_input
 from dmsweb.cli.files.upload import upload
 from dmsweb.cli.run.docker_ways import DockerSize, RunCommand
+from dmsweb.cli.run.schedule import schedule_set, timing_options
 from dmsweb.cli.run.single import Single, Unclear, variables
 from dmsweb.cli.run.watch import EXIT_OURS, Watch
 
@@ -165,6 +166,7 @@ ROOM_BYTES = 512 << 20  # the same, beside an uploaded folder
     "--timeout", type=Seconds(0), default=None, help="Seconds after which it is shut down, with exit code 3."
 )
 @array_options
+@timing_options
 @own_machines_option
 @agreed
 def run(
@@ -191,6 +193,7 @@ def run(
     memory: str | None,
     tty: bool,
     array: Asked | None,
+    times: dict[str, str],
     own_machines: bool,
     yes: bool,
     **options: Any,
@@ -198,6 +201,13 @@ def run(
     """Deploy a task, print its output and exit with its exit code."""
     _refuse_misplaced(service, executor)
     words += tuple(split_of(click.get_current_context()).command)
+    if times and (remove or tty or timeout is not None):
+        raise click.UsageError("a schedule runs while nobody waits, so it excludes --rm, --tty and --timeout")
+    if times and array is not None:
+        raise click.UsageError("an array cannot have a schedule")
+    if times and "When" not in times:
+        raise click.UsageError("say when it runs, with --schedule or --every")
+    detach = detach or bool(times)
     if detach and (remove or timeout is not None):
         raise click.UsageError("--detach does not wait for the end, so it excludes --rm and --timeout")
     if array is not None:
@@ -240,9 +250,15 @@ def run(
         if deadline is not None:
             payload["DeadlineSeconds"] = deadline
         if service:
-            from dmsweb.cli.run.one_off import submit_one_off  # it loads the reader of compose files
+            from dmsweb.cli.run.one_off import (  # they load the compose reader
+                schedule_one_off,
+                submit_one_off,
+            )
 
             payload |= _as_service(single) | {"Service": service, "NoDependencies": no_deps}
+            if times:
+                schedule_one_off(session, payload | times, deployment, files, yes=yes)
+                return
             accepted = submit_one_off(session, payload, deployment, files, yes=yes)
         else:
             parse(text).required()
@@ -257,6 +273,9 @@ def run(
                     tell_submitted(session, made)
                     return
                 session.exit(run_array(session, made, array, timeout_s=timeout, remove=remove))
+            if times:
+                schedule_set(session, payload | times | {"Ensemble": text}, yes=yes)
+                return
             accepted = call_agreed(session, "/dms/node/deployment/new", payload | {"Ensemble": text}, yes=yes)
         tell_public(session, accepted)
         key = str(accepted["EnsembleID"])

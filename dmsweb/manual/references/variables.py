@@ -133,6 +133,8 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_ARRAY_TASKS_MAX", "the tasks of one [array](arrays.md)"),
         V("DMS_ARRAY_TASKS_KEPT_MAX", "the tasks in all arrays of a person"),
         V("DMS_ARRAYS_RUNNING_MAX", "the running arrays of a person"),
+        V("DMS_SCHEDULES_MAX_COUNT", "the schedules of one person"),
+        V("DMS_SCHEDULE_EVERY_MIN_S", "the shortest interval of a schedule"),
     ],
     "Notices": [
         V("DMS_APPRISE_SCHEMES", "the [schemes of Apprise](notices.md#apprise) that members may use", "none"),
@@ -148,6 +150,7 @@ GROUPS: dict[str, list[Variable]] = {
     "How long data stays": [
         V("DMS_DEPLOYMENT_KEPT_S", "[ended deployments](retention.md); 0: until somebody deletes them"),
         V("DMS_LOG_KEPT_S", "their logs and results"),
+        V("DMS_SCHEDULE_RUNS_KEPT", "the runs of a [schedule](schedules.md#runs)"),
         V("DMS_FILES_KEPT_S", "uploads that nothing uses"),
         V("DMS_IMAGE_KEPT_S", "container images that nothing uses"),
         V("DMS_USAGE_KEPT_S", "usage by hour"),

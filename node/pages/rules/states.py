@@ -58,6 +58,10 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("Unhealthy", "alert-triangle", "orange", ()),
     ("Stop not confirmed", "alert-triangle", "orange", ("unconfirmed",)),
     ("Failed", "circle-x", "red", ()),
+    # Runs of a schedule that have no deployment.
+    ("Skipped", "minus", "grey", ()),
+    ("Missed", "alert-triangle", "orange", ()),
+    ("Started", "check", "grey", ()),
     # The effects of a change on a service.
     ("Draft", "edit", "grey", ()),
     ("Stays", "check", "grey", ()),

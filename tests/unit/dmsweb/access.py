@@ -63,6 +63,9 @@ D: /dms/node/deployment/move
 D: /dms/node/deployment/array/new /dms/node/deployment/array/cancel /dms/node/deployment/array/retry
 D: /dms/node/deployment/array/delete
 V: /dms/node/deployment/info/array /dms/node/deployment/list/arrays
+D: /dms/node/deployment/schedule/set /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run
+D: /dms/node/deployment/schedule/pause /dms/node/deployment/schedule/resume /dms/node/deployment/schedule/delete
+V: /dms/node/deployment/list/schedules /dms/node/deployment/info/schedule
 V: /dms/node/deployment/info/move /dms/node/deployment/info/network
 V: /dms/node/deployment/open/client/new /dms/node/deployment/open/client/list /dms/node/deployment/open/client/end
 V: /dms/node/deployment/info/difference /dms/node/deployment/info/history
@@ -250,6 +253,9 @@ V: POST:vm-images/<int:pk>/delete/
 V: POST:images/<int:pk>/delete/ POST:volumes/<int:pk>/delete/
 V: POST:volumes/<int:pk>/assign/ POST:secrets/<int:pk>/delete/
 D: secrets/ api/v1/secrets/ api/v1/secrets/(?P<pk>[/.]+)/
+V: schedules/
+TEAM_V: schedules/<str:pk>/
+TEAM_D: POST:schedules/<str:pk>/act/
 D: account/machines/ POST:account/machines/
 D: POST:account/price/ POST:deployments/new/ POST:images/pull/ POST:secrets/ POST:vm-images/
 OP: lending/ POST:lending/
@@ -356,6 +362,10 @@ OWNER: /dms/node/deployment/team POST:deployments/<str:pk>/share/ api/v1/reserva
 OWNER: api/v1/secrets/(?P<pk>[/.]+)/ secrets/ deployments/new/
 ACTED: api/v1/audit/ audit/
 RECIPIENT: /dms/node/deployment/share/leave POST:deployments/<str:pk>/leave/
+SEE: /dms/node/deployment/info/schedule /dms/node/deployment/list/schedules schedules/ schedules/<str:pk>/
+MANAGE: /dms/node/deployment/schedule/pause /dms/node/deployment/schedule/resume POST:schedules/<str:pk>/act/
+OWNER: /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run /dms/node/deployment/schedule/delete
+UNRELATED: /dms/node/deployment/schedule/set
 UNRELATED: /dms/node/deployment/array/new
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
@@ -369,6 +379,7 @@ BODIES: dict[str, dict[str, object]] = {
     "POST:deployments/<str:pk>/allocation/": {"act": "stop", "allocation": "hello"},
     "PATCH:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"team": ""},
     "PUT:api/v1/deployments/(?P<pk>[/]+(?:/[/]+)*)/": {"ensemble": "x"},
+    "POST:schedules/<str:pk>/act/": {"act": "pause"},
     "POST:deployments/check/": {"source": "x"},
     "POST:images/pull/": {"name": "x"},
     "POST:peers/messages/act/": {"id": "1"},

@@ -173,6 +173,7 @@ class Rows:
 NAMED: dict[str, dict[str, Any]] = {
     "/array": {"id": "going", "indices": "0-2"},
     "/array/delete": {"id": "over"},
+    "/schedule": {"id": "nightly", "name": "", "when": "@daily", "timezone": "UTC"},
     "/user/": {"name": "bob"},
     "/user/add": {"name": "dora"},
     "/people": {"name": "dora"},
@@ -242,6 +243,9 @@ def rows_of_every_kind(people: People) -> Rows:
         array = {"Ensemble": TASK, "Indices": "0-2", "Name": name}
         invoke(identity=alice, path="/dms/node/deployment/array/new", payload=array, source="rest")
         work.Array.objects.filter(name=name).update(state=state)
+    nightly = {"Ensemble": TASK, "When": "@daily", "Name": "nightly"}
+    invoke(identity=alice, path="/dms/node/deployment/schedule/set", payload=nightly, source="rest")
+    work.ScheduleRun.objects.create(schedule=work.Schedule.objects.get(), due_at=now, state="skipped")
     kinds = {
         "transfers": work.Transfer,
         "versions": work.Version,

@@ -27,7 +27,7 @@ from django.views.generic.edit import ProcessFormView
 
 from bench.crowd import add_array
 from capabilities.models import AuditEntry
-from deployments.models import Array, Deployment
+from deployments.models import Array, Deployment, Schedule
 from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create, token_revoke
@@ -108,6 +108,9 @@ def scene(people: Any) -> Iterator[Scene]:
     made = Scene(deployment, str(people.node.pk))
     made.array = add_array(1, node=people.node, owner=admin).pk
     Array.objects.update(team=Deployment.objects.get().team)
+    times = {"when": "0 3 * * *", "next_at": deployment.created_at, "reckoned_at": deployment.created_at}
+    team = Deployment.objects.get().team
+    made.keys["schedules"] = Schedule.objects.create(owner=admin, team=team, name="nightly", **times).pk
     made.clients = {"anonymous": Client()}
     made.bearers = {"anonymous": Client()}
     for name, user in users.items():
@@ -217,7 +220,10 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
     if answer.status_code in {401, 403}:
         return True
     if answer.status_code == 404:
-        return any(key in path for key in (scene.deployment.pk, "/alice/", scene.node, scene.array))
+        return any(
+            key in path
+            for key in (scene.deployment.pk, "/alice/", scene.node, scene.array, *scene.keys.values())
+        )
     told = AuditEntry.objects.order_by("-pk")[: AuditEntry.objects.count() - before]
     return any(entry.reason.startswith("not_authorized") for entry in told)
 

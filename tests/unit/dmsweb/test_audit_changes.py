@@ -55,6 +55,7 @@ NOT_RECORDED = {
         "arraytask",
         "bid",
         "bidrequest",
+        "schedulerun",
         "deploymentevent",
         "execsession",
         "hookcall",

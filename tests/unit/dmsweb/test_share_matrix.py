@@ -19,7 +19,7 @@ from django.utils import timezone
 from capabilities.models import AuditEntry
 from capabilities.services import identity_for_peer
 from deployments.engine.advance import deployment_advance
-from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Transfer, VmImage
+from deployments.models import Allocation, Bid, BidRequest, DeploymentEvent, Schedule, Transfer, VmImage
 from deployments.open.visits import address_of
 from deployments.outside import OUTSIDE
 from deployments.rules.sharing import PATHS, Level
@@ -81,7 +81,9 @@ class Things:
         )
         # Requests name it by the same member as a volume.
         Transfer.objects.create(pk=volume.pk, owner=bob, target=node, name=NAME, state="cancelled")
+        times = {"when": "08:00-18:00", "next_at": timezone.now(), "reckoned_at": timezone.now()}
         keys = {
+            "schedules": Schedule.objects.create(owner=bob, name=NAME, service=self.deployment, **times).pk,
             "transfers": str(volume.pk),
             "volumes": str(volume.pk),
             "images": str(image.pk),

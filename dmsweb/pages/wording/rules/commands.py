@@ -57,6 +57,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     **_each(_button("stop"), "stop", "shutdown"),
     **_each(Page("New deployment", "deployment-new"), "deploy", "plan", "validate"),
     **_each(Page("Deployments", "deployments"), "get deployments", "get allocations", "prune"),
+    "schedule": Page("Schedules", "schedules"),
     **_each(Page("Volumes", "volumes"), "volume"),
     **_each(Page("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),
     **_each(Page("Images", "images"), "image", "vm image"),
@@ -76,7 +77,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
         None, "up", "down", "status", "doctor", "worker", "backup", "translate", "key", "actor", "forward"
     ),
     **_each(None, "exec --url", "volume copy", "volume cancel", "user login-link", "user machine-user"),
-    **_each(None, "cap new", "cap anchor", "cap remove", "service-token", "logger"),
+    **_each(None, "cap new", "cap anchor", "cap remove", "service-token", "logger", "run"),
 }
 
 # Options that a hint names without a command, and the words for them on a page.

@@ -1,0 +1,111 @@
+"""The checks before each run, and the notice about a run that they refuse."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from capabilities.rules.refusal import Refusal
+from capabilities.services import authorize
+from deployments.consent.rules import Machines
+from deployments.ensemble import Parsed
+from deployments.ensemble.document import ensemble_of
+from deployments.models import Schedule
+from deployments.price.services import limit_of, question_of
+from deployments.run.rules import Command
+from deployments.run.services import machines_beside, one_off_given
+from deployments.schedule.messages import OneOff
+from deployments.schedule.rules import price_fault
+from deployments.selectors import deployment_get
+from deployments.sharing.teams import own_team
+from deployments.submit import Given
+from deployments.version.selectors import ensemble_in
+from node.capability.rules.money import ABOVE_LIMIT, Money, Total
+from node.models import Node
+from node.notice.rules.kinds import Kind
+from node.notice.services import mended, notify
+from node.pages.live import changed
+
+NEW: Final = "/dms/node/deployment/new"
+RUN: Final = "/dms/node/deployment/run"
+START: Final = "/dms/node/deployment/start"
+
+
+@dataclass(frozen=True, slots=True)
+class Work:
+    """The ensemble of a run, and whose machines it may use."""
+
+    given: Given
+    machines: Machines
+
+
+def demand_rights(schedule: Schedule, path: str) -> None:
+    """Raise Refusal unless the owner may invoke `path` now, also for the schedule's team."""
+    owner = schedule.owner
+    if owner.user is not None and not owner.user.is_active:
+        hint = "an admin can open the account again"
+        raise Refusal("not_authorized", f"the account of {owner} is closed", status=403, hint=hint)
+    if not (decision := authorize(owner, path)).allowed:
+        text = f"{owner} may no longer invoke {path}: {decision.why}"
+        raise Refusal("not_authorized", text, status=403, hint="ask an admin for a role that deploys")
+    if schedule.team is not None:
+        own_team(owner, str(schedule.team), path)
+
+
+def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:
+    """Return what a run deploys now. A one-off follows the version that its deployment has at this moment."""
+    machines = Machines(schedule.machines)
+    if not schedule.one_off:
+        return Work(Given(Parsed(ensemble_of(schedule.ensemble)), schedule.source), machines)
+    asked, owner = OneOff.model_validate(schedule.one_off), schedule.owner
+    beside = deployment_get(owner, f"{owner.did}/{asked.id}") if asked.id else None
+    ensemble = (
+        ensemble_in(beside.version_id) if beside and not schedule.ensemble else ensemble_of(schedule.ensemble)
+    )
+    command = Command(
+        words=asked.command, entrypoint=asked.entrypoint, environment=asked.environment, results=asked.results
+    )
+    needs = dependencies and not asked.no_dependencies
+    given = one_off_given(owner, beside, ensemble, asked.service, command, dependencies=needs)
+    return Work(given, machines if machines is Machines.OWN or beside is None else machines_beside(beside))
+
+
+def price_unknown(schedule: Schedule, node: Node, work: Work) -> str:
+    """Return why a run has to wait for a price; raise Refusal if that is above its owner's limit. It may ask sites."""
+    question = question_of(schedule.owner, node, work.given, machines=work.machines, team=schedule.team)
+    if question.total is None or question.limit is None or not question.total.above(question.limit):
+        return question.why
+    demand_price(schedule, question.total, Total(tuple(map(Money.parse, schedule.agreed_price))))
+    return ""
+
+
+def demand_price(schedule: Schedule, total: Total, agreed: Total) -> None:
+    """Raise Refusal if a price is above the owner's limit, unless they have `agreed` to it under that limit."""
+    if why := price_fault(total, limit_of(schedule.owner), schedule.agreed_limit, agreed):
+        raise Refusal(ABOVE_LIMIT, why, status=409, hint="raise the limit, or apply it again and agree")
+
+
+def refusal_tell(schedule: Schedule, refusal: Refusal) -> None:
+    """Tell the owner once until a run has started again. The reason stays on the page: it may quote the ensemble."""
+    notify(
+        schedule.owner,
+        Kind.FAILED,
+        key=_cause(schedule),
+        title=f"{schedule.name} could not start on its schedule",
+        text=f"The site refused it ({refusal.code.replace('_', ' ')}). The schedule's page has the reason.",
+        path=f"/schedules/{schedule.pk}/",
+    )
+
+
+def refusal_over(schedule: Schedule) -> None:
+    """Note that a run has started, so that the next refusal is a new notice."""
+    mended(Kind.FAILED, key=_cause(schedule))
+
+
+def _cause(schedule: Schedule) -> str:
+    return f"refused:{schedule.series}"
+
+
+def schedule_announce(schedule: Schedule) -> None:
+    """Update the open pages that show a schedule."""
+    changed(f"identity.{schedule.owner_id}", *([f"team.{schedule.team_id}"] if schedule.team_id else []))

@@ -1,0 +1,92 @@
+"""Reads schedules and their runs."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+
+from django.db.models import F, Q, QuerySet, Window
+from django.db.models.functions import RowNumber
+
+from capabilities.models import Identity
+from capabilities.people.naming import called
+from capabilities.people.services import team_ids, team_lacks
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal, not_found
+from capabilities.services import bound_to, sees_all
+from deployments.models import Deployment, Schedule, ScheduleRun
+from deployments.rules import states
+from deployments.selectors import lacks_on, visible_to
+
+LONG = ("source", "ensemble", "one_off")
+_RUN_READS = ("status", "outcome", "reason", "queued_at", "running_at", "completed_at", "delete_wanted")
+
+
+def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
+    """Return the schedules of an identity and its teams, or all, and the hours of the deployments that it sees."""
+    if bound_to(identity):
+        plain = Q(pk__in=())
+    elif sees_all(identity):
+        plain = Q(service=None)
+    else:
+        plain = Q(service=None) & (Q(owner=identity) | Q(team__in=team_ids(identity)))
+    with_hours = visible_to(identity).filter(pk__in=Schedule.objects.exclude(service=None).values("service"))
+    return Schedule.objects.filter(plain | Q(service__in=with_hours)).select_related(
+        "owner", "team__organisation"
+    )
+
+
+def schedule_get(identity: Identity, key: str, to: str) -> Schedule:
+    """Return a schedule by id, name, `owner/name` or the id of its service; raise Refusal if `to` is not allowed."""
+    rows = schedules_visible_to(identity)
+    # Several deployments with hours may have one name.
+    found = (
+        rows.filter(Q(pk=key) | Q(service=key)).first()
+        or called(rows, identity, key, what="schedules").order_by("created_at").last()
+    )
+    if found is None:
+        refusal = not_found("schedule", key[:80])
+        refusal.hint = f"give its name, OWNER/NAME or its id; {DMS} schedule list lists them"
+        raise refusal
+    if why := lacks(identity, found, to):
+        hint = f"ask {found.owner}, or an admin of the organisation for another role in the team"
+        text = f"{identity} may not invoke {to} on {found}: {why}"
+        raise Refusal("not_authorized", text, status=403, hint=hint, capability=to)
+    return found
+
+
+def lacks(identity: Identity, schedule: Schedule, path: str) -> str:
+    """Return why an identity may not invoke `path` on a schedule that it sees; empty if it may."""
+    if schedule.owner_id == identity.pk or sees_all(identity):
+        return ""
+    if schedule.service is not None:
+        return lacks_on(identity, schedule.service, path)
+    return team_lacks(identity, schedule.team_id or 0, path)
+
+
+def running_of(schedule: Schedule) -> QuerySet[Deployment]:
+    """Return the deployments of a schedule that have not ended."""
+    return Deployment.objects.filter(series=schedule.series, status__in=states.UNFINISHED)
+
+
+def waiting_of(schedule: Schedule) -> QuerySet[ScheduleRun]:
+    """Return the runs that wait for their start, the oldest first."""
+    return schedule.runs.filter(state=states.RunState.WAITING).order_by("pk")
+
+
+def last_runs(schedules: Iterable[Schedule], count: int) -> dict[str, list[ScheduleRun]]:
+    """Return the newest runs of each schedule, the newest first, with the states of their deployments."""
+    place = Window(RowNumber(), partition_by="schedule", order_by=F("pk").desc())
+    rows = (
+        ScheduleRun.objects.filter(schedule__in=[one.pk for one in schedules])
+        .select_related("deployment")
+        .only(
+            "schedule", "due_at", "asked_by", "state", "reason", *(f"deployment__{one}" for one in _RUN_READS)
+        )
+        .annotate(place=place)
+        .filter(place__lte=count)
+    )
+    found = defaultdict[str, list[ScheduleRun]](list)
+    for row in rows:
+        found[row.schedule_id].append(row)
+    return found

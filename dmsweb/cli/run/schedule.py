@@ -1,0 +1,209 @@
+"""`schedule`, and the options with which `run` and `deploy` make one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from functools import wraps
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import click
+
+from capabilities.rules.product import DMS
+from deployments.ensemble.model import IfMissed, IfRunning
+from dmsweb.cli.accounts.price import call_agreed
+from dmsweb.cli.change.differences import difference_lines
+from dmsweb.cli.common.output import EXIT_FAILED, Output, table
+from dmsweb.cli.common.session import Session, verb, verbs
+from node.pages.rules.formats import span
+from node.pages.rules.states import word_of
+
+SCHEDULE = "/dms/node/deployment/schedule"
+schedule = verbs(
+    "schedule", help=f"List, run, pause, change or delete schedules. {DMS} run --schedule makes one."
+)
+named = click.argument("name")
+
+
+def timing_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options of a schedule to a verb, which gets the given ones as `times`, the members of a request."""
+
+    @wraps(command)
+    def gathered(session: Session, **values: Any) -> Any:
+        line, every = values.pop("cron"), values.pop("every")
+        if line and every:
+            raise click.UsageError("give either --schedule or --every")
+        times = {
+            "When": f"every {every}" if every else line,
+            "TimeZone": values.pop("time_zone"),
+            "IfRunning": values.pop("if_running"),
+            "IfMissed": values.pop("if_missed"),
+        }
+        return command(session, times={name: one for name, one in times.items() if one}, **values)
+
+    for option in (
+        click.option(
+            "--if-missed",
+            type=click.Choice(list(map(str, IfMissed))),
+            help="Which runs a schedule makes up for after the site was down; default: once.",
+        ),
+        click.option(
+            "--if-running",
+            type=click.Choice(list(map(str, IfRunning))),
+            help="The fate of a run that is due while the last one runs; default: skip.",
+        ),
+        click.option(
+            "--time-zone",
+            metavar="ZONE",
+            help="The time zone of --schedule, such as Europe/Berlin; default: UTC.",
+        ),
+        click.option("--every", metavar="SPAN", help="Run it at this interval, such as 10m or 1h."),
+        click.option(
+            "--schedule",
+            "cron",
+            metavar="CRON",
+            help="Run it at the times of a cron line, such as '0 3 * * *'.",
+        ),
+    ):
+        gathered = option(gathered)
+    return gathered
+
+
+def schedule_set(session: Session, payload: Mapping[str, Any], *, yes: bool) -> None:
+    """Create or replace a schedule whose files are uploaded, and say when it runs."""
+    asked = {name: value for name, value in payload.items() if name != "Queue"}  # every run waits for room
+    answer = call_agreed(session, f"{SCHEDULE}/set", asked, yes=yes)
+    found, difference = answer["Schedule"], answer.get("Difference")
+    for warning in answer["Warnings"]:
+        session.output.log(f"warning: {warning}")
+
+    def people(out: Output) -> None:
+        lines = list(difference_lines(difference)) if difference else []
+        changed = any(not line.startswith("=") for line in lines)
+        done = "scheduled" if answer["Created"] else "changed, from its next run on"
+        state = f"{'would be' if asked.get('DryRun') else 'is'} {done}"
+        for line in lines if changed else ():
+            out.line(line)
+        out.line(f"{found['Name']} {state if answer['Created'] or changed else 'stays as it is'}")
+        _tell_times(out, found)
+
+    session.show(answer, people)
+
+
+def _local(text: str, found: Mapping[str, Any]) -> str:
+    return f"{datetime.fromisoformat(text).astimezone(ZoneInfo(found['TimeZone'])):%Y-%m-%d %H:%M:%S %Z}"
+
+
+def _next(found: Mapping[str, Any]) -> str:
+    return _local(found["Next"][0], found) if found["Next"] else "paused"
+
+
+def _results(found: Mapping[str, Any]) -> str:
+    return ", ".join(word_of(run["State"]) for run in found["Runs"][:3])
+
+
+def _tell_times(out: Output, found: Mapping[str, Any]) -> None:
+    out.line(found["Words"])
+    out.line(f"next: {_next(found)}" if found["Next"] else "it is paused")
+
+
+@verb(
+    "list",
+    help="List schedules and the hours of services, with their next time and last results.",
+    group=schedule,
+)
+def listing(session: Session) -> None:
+    """Invoke /dms/node/deployment/list/schedules."""
+    answer = session.whole("/dms/node/deployment/list/schedules", "Schedules")
+    rows = [
+        (
+            one["Name"],
+            one["Owner"],
+            one["Words"],
+            _next(one),
+            _results(one),
+        )
+        for one in answer["Schedules"]
+    ]
+    empty = f"no schedules; {DMS} run --every 1h IMAGE -- CMD makes one"
+    columns = ("NAME", "OWNER", "WHEN", "NEXT", "LAST, NEWEST FIRST")
+    session.show(answer, lambda out: out.table(table(columns, rows)) if rows else out.line(empty))
+
+
+@verb("show", help="Show a schedule: its next times, and its runs with their results.", group=schedule)
+@named
+def show(session: Session, name: str) -> None:
+    """Invoke /dms/node/deployment/info/schedule."""
+    found = session.call("/dms/node/deployment/info/schedule", {"ID": name})
+
+    def people(out: Output) -> None:
+        out.line(f"{found['Name']}: {found['Words']}")
+        if not found["Service"]:
+            out.line(
+                f"if the last run still runs: {found['IfRunning']}; if the site was down: {found['IfMissed']}"
+            )
+        out.line(f"next: {', '.join(_local(one, found) for one in found['Next'][:3]) or 'paused'}")
+        rows = [
+            (
+                _local(run["DueAt"], found),
+                word_of(run["State"]),
+                span(run["Seconds"]) if "Seconds" in run else "",
+                run["EnsembleID"][:8],
+                "; ".join(filter(None, (run["AskedBy"] and f"run by {run['AskedBy']}", run["Reason"]))),
+            )
+            for run in found["Runs"]
+        ]
+        if rows:
+            out.table(table(("DUE", "RESULT", "TOOK", "DEPLOYMENT", "NOTE"), rows))
+
+    session.show(found, people)
+
+
+@verb("run", help="Run a schedule now, also while it is paused.", group=schedule)
+@named
+def run_now(session: Session, name: str) -> None:
+    """Invoke /dms/node/deployment/schedule/run."""
+    run = session.call(f"{SCHEDULE}/run", {"ID": name})
+    if key := run["EnsembleID"]:
+        session.show(run, lambda out: out.line(f"{key}\n{DMS} logs -f {key[:8]} follows it"))
+        return
+    session.show(run, lambda out: out.line(f"{word_of(run['State']).lower()}: {run['Reason']}"))
+    if run["State"] == "refused":
+        session.exit(EXIT_FAILED)
+
+
+@verb("pause", help="Pause a schedule, or the hours of a service. What runs keeps running.", group=schedule)
+@named
+def pause(session: Session, name: str) -> None:
+    """Invoke /dms/node/deployment/schedule/pause."""
+    found = session.call(f"{SCHEDULE}/pause", {"ID": name})
+    session.show(found, lambda out: out.line(f"{found['Name']} is paused"))
+
+
+@verb("resume", help="Let a paused schedule go on with its next time.", group=schedule)
+@named
+def resume(session: Session, name: str) -> None:
+    """Invoke /dms/node/deployment/schedule/resume."""
+    found = session.call(f"{SCHEDULE}/resume", {"ID": name})
+    session.show(found, lambda out: _tell_times(out, found))
+
+
+@verb("change", help="Change the times of a schedule. What you leave out stays.", group=schedule)
+@named
+@timing_options
+def change(session: Session, name: str, times: dict[str, str]) -> None:
+    """Invoke /dms/node/deployment/schedule/change."""
+    if not times:
+        raise click.UsageError("say what changes, such as --every 2h or --time-zone Europe/Berlin")
+    found = session.call(f"{SCHEDULE}/change", {"ID": name} | times)
+    session.show(found, lambda out: _tell_times(out, found))
+
+
+@verb("delete", help="Delete a schedule with its ended runs and their logs. Volumes stay.", group=schedule)
+@named
+def delete(session: Session, name: str) -> None:
+    """Invoke /dms/node/deployment/schedule/delete."""
+    answer = session.call(f"{SCHEDULE}/delete", {"ID": name})
+    lines = [f"its run {key[:8]} goes on; {DMS} stop {key[:8]} ends it" for key in answer["Running"]]
+    session.show(answer, lambda out: out.line("\n".join([f"{answer['Name']} is deleted", *lines])))

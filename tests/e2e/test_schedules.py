@@ -1,0 +1,134 @@
+"""Schedules on a running site: from the command line and in a browser, and with workers that are killed."""
+
+from __future__ import annotations
+
+import json
+import time
+from datetime import datetime, timedelta
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.e2e.browser import Visitor
+from tests.e2e.test_secrets_browser import looked_at
+from tests.e2e.working import IMAGE, column, kill, onboard_when_free, replaced
+from tests.support.require import require
+from tests.support.services import wait_for
+from tests.support.site import Site, running_site
+
+SAY = (IMAGE, "--", "sh", "-c", "echo due $DMS_SCHEDULED_AT")
+COMPOSE = """
+name: tidy
+x-dms: {schedule: "%s", time_zone: Europe/Berlin}
+services:
+  job: {image: %s, command: [cat, /note], volumes: ["./note:/note:ro"], cpus: 0.1, mem_limit: 64m}
+"""
+
+
+def runs_of(site: Site, name: str) -> list[dict[str, Any]]:
+    """Return the runs of a schedule, the oldest first."""
+    return site.ask("/dms/node/deployment/info/schedule", ID=name)["Runs"][::-1]
+
+
+def finished(site: Site, name: str, count: int = 1) -> list[dict[str, Any]]:
+    def enough() -> list[dict[str, Any]]:
+        done = [run for run in runs_of(site, name) if run["State"] == "completed"]
+        return done if len(done) >= count else []
+
+    return wait_for(enough, timeout_s=120, what=f"{count} finished runs of {name}")
+
+
+def test_apply_makes_and_changes_the_schedule_of_a_compose_file(site: Site, tmp_path: Path) -> None:
+    require("docker")
+    file = tmp_path / "compose.yaml"
+    (tmp_path / "note").write_text("first")
+    file.write_text(COMPOSE % ("0 3 * * *", IMAGE))
+    assert "At 03:00 every day (Europe/Berlin)" in site.cli("apply", "-f", str(file)).stdout
+    assert "tidy stays as it is" in site.cli("apply", "-f", str(file)).stdout
+    (tmp_path / "note").write_text("second")
+    file.write_text(COMPOSE % ("0 4 * * *", IMAGE))
+    assert "schedule: 0 3 * * * -> 0 4 * * *" in site.cli("apply", "-f", str(file)).stdout
+    site.cli("schedule", "run", "tidy")
+    finished(site, "tidy")
+    assert "second" in site.cli("logs", "tidy").stdout
+    assert "Finished" in site.cli("schedule", "list").stdout
+    site.cli("schedule", "delete", "tidy")
+
+
+@pytest.mark.long
+def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visitor) -> None:
+    require("docker")
+    page = window.open("/")
+    page.get_by_role("link", name="Schedules", exact=True).click()
+    looked_at(window, "schedules-empty")
+    page.get_by_role("link", name="New schedule").click()
+    page.locator("[name=field-image]").fill(IMAGE)
+    page.locator("[name=field-name]").fill("report")
+    page.locator("[name=field-command]").fill("echo done")
+    page.get_by_label("Schedule", exact=True).fill("0 25 * * *")
+    expect(page.locator("#when-words")).to_contain_text("bad hour")
+    page.get_by_label("Schedule", exact=True).fill("30 2 * * mon")
+    page.get_by_label("Time zone").fill("Europe/Berlin")
+    expect(page.locator("#when-words")).to_contain_text("At 02:30 on Monday (Europe/Berlin)")
+    looked_at(window, "schedules-form")
+    page.get_by_role("button", name="Deploy", exact=True).click()
+
+    expect(page.locator("#schedule-next li")).to_have_count(5)
+    page.get_by_role("button", name="Run now").click()
+    expect(page.locator("#schedule-runs")).to_contain_text("Finished", timeout=60_000)
+    page.get_by_label("Schedule", exact=True).fill("every 1s")
+    page.get_by_role("button", name="Save").click()
+    expect(page.locator(".schedule-times")).to_contain_text("too often")
+    assert "400" in window.complaints.pop()
+    page.get_by_label("Schedule", exact=True).fill("every 7d")
+    page.get_by_role("button", name="Save").click()
+    looked_at(window, "schedule")
+    page.get_by_role("button", name="Pause").click()
+    expect(page.locator("#schedule-next")).to_contain_text("paused")
+    page.locator("#schedule-runs a").first.click()
+    page.get_by_role("link", name="Run of a schedule").click()
+    own = page.url
+    for name in ("schedules", "deployments"):
+        window.open(f"/{name}/")
+        expect(page.get_by_role("row").filter(has_text="report")).to_contain_text(["Finished"])
+        looked_at(window, f"schedules-in-{name}")
+    page.goto(own)
+    page.get_by_role("button", name="Delete", exact=True).click()
+    page.get_by_role("button", name="Delete it").click()
+    expect(page.get_by_role("heading", name="No schedules yet")).to_be_visible()
+
+
+@pytest.mark.long
+@pytest.mark.timeout(540)
+def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_is_down() -> None:
+    require("docker")
+    every = 10
+    with running_site({"DMS_P2P": "off", "DMS_WORKER_PROCESSES": "2"}) as site:
+        onboard_when_free(site)
+        options = ("--every", f"{every}s", "--if-running", "queue", "--if-missed", "all", "--name", "tick")
+        site.cli("run", *options, *SAY)
+        workers = [one["name"] for one in site.processes if one["name"].startswith("worker")]
+        assert len(workers) == 2
+        for after_s in (0, 0.02, 0.06, 0.15):
+            finished(site, "tick", len(runs_of(site, "tick")) + 1)
+            time.sleep(every - time.time() % every + after_s)  # until the due second
+            for name, pid in [(name, kill(site, name)) for name in workers]:
+                replaced(site, name, pid)
+        site.cli("down")
+        until = time.time() + 2 * every
+        wait_for(lambda: time.time() > until, timeout_s=60, what="two due times")
+        site.up()
+        wait_for(lambda: datetime.fromisoformat(runs_of(site, "tick")[-1]["DueAt"]).timestamp() > until)
+        site.cli("schedule", "change", "tick", "--schedule", "@yearly")
+        runs = finished(site, "tick", len(runs_of(site, "tick")))
+
+        times = [datetime.fromisoformat(run["DueAt"]) for run in runs]
+        assert {later - earlier for earlier, later in pairwise(times)} == {timedelta(seconds=every)}
+        made = column(site, "SELECT id FROM deployments_deployment")
+        assert sorted(made) == sorted(run["EnsembleID"] for run in runs)
+        for run in runs:
+            log = site.ask("/dms/node/deployment/logs", EnsembleID=run["EnsembleID"], AllocationName="main")
+            assert (json.dumps(log).count(f"due {run['DueAt']}"), len(log["Attempts"])) == (1, 1), log
