@@ -65,6 +65,7 @@ app.conf.update(
         "workers.runtime.remote_control",
         "workers.runtime.tracing",
         "dmsweb.accounts.tasks",
+        "dmsweb.backup.tasks",
     ],
 )
 # By name, because their modules need Django's models.

@@ -8,6 +8,7 @@ from django.urls import URLPattern, URLResolver, include, path
 from deployments.hook.views import hook_called
 from dmsweb.api.monitoring import MetricsView, livez, readyz
 from dmsweb.site.views import first_run, site_settings
+from node.backup.views import backups
 from node.peers.views import landing
 
 # django-allauth uses this view, too, when somebody tries too often.
@@ -18,6 +19,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("readyz", readyz, name="readyz"),
     path("metrics", MetricsView.as_view(), name="metrics"),
     path("settings/", site_settings, name="settings"),
+    path("backups/", backups, name="backups"),
     path("welcome/", first_run, name="first-run"),
     path("admin/", admin.site.urls),
     path("api/", include("dmsweb.api.urls")),

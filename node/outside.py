@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Protocol, runtime_checkable
 
+from node.backup.rules.location import Location
 from node.peers.rules.multiaddr import way_of
 
 
@@ -88,6 +89,8 @@ class Outside:
     mail_sender: Callable[[], str] = str
     # Returns what a worker node needs: database_url, redis_url, faults [(sentence, hint)], warnings.
     shared: Callable[[], dict[str, Any]] | None = None
+    # Returns the id of a repository of backups, which it makes if the address has none. Raises Refusal.
+    repository_open: Callable[[Location], str] | None = None
 
 
 OUTSIDE = Outside()

@@ -16,6 +16,7 @@ class WorkersConfig(AppConfig):
         from deployments.outside import OUTSIDE as DEPLOYMENTS
         from node.outside import OUTSIDE as NODE
         from workers.allocation.terminals import AllocationTerminals
+        from workers.backup.access import repository_open
         from workers.backup.volumes.restoring import entries_in
         from workers.connection.source import AllocationConnections
         from workers.executors.registry import container_name
@@ -37,6 +38,7 @@ class WorkersConfig(AppConfig):
         NODE.network = libp2p
         NODE.probe = MachineProbe(settings.DMS_HOME.path("work"))
         NODE.site_ports, NODE.port_holder = site_ports, port_holder
+        NODE.repository_open = repository_open
         DEPLOYMENTS.logs = AllocationLogs()
         DEPLOYMENTS.container_name = container_name
         DEPLOYMENTS.terminals = AllocationTerminals()

@@ -102,6 +102,9 @@ _MACHINE = (
         )
     ),
     "/dms/allowance/list",
+    "/dms/backup/prove",
+    "/dms/backup/start",
+    "/dms/backup/status",
     "/dms/firewall/status",
     "/dms/node/peers/list",
     "/dms/node/peers/outgoing",

@@ -24,6 +24,8 @@ from dmsweb.backup.contents import BEFORE_FORMAT_2, LeftOut, may_hold
 # Format 1 held a fixed list of folders, and did not say what it left out.
 FORMAT = 2
 MANIFEST = "manifest.json"
+# In a repository, the manifest and the files lie in this folder, and in no archive.
+TOP = "site"
 MANIFEST_MAX_BYTES = 64 << 20
 CHUNK = 1 << 20
 RESTORE_HINT = "use another backup, because the content of this one may be wrong"
@@ -43,14 +45,19 @@ def entries(files: Mapping[str, Path]) -> dict[str, dict[str, Any]]:
     return found
 
 
+def document(manifest: Mapping[str, Any]) -> bytes:
+    """Return the content of `manifest.json`."""
+    return json.dumps(manifest, indent=1, sort_keys=True).encode()
+
+
 def write(target: IO[bytes], manifest: Mapping[str, Any], files: Mapping[str, Path]) -> None:
     """Write the archive. `manifest` must hold the `entries` of the same files. Raises OSError if the disk is full."""
     with (
         gzip.GzipFile(fileobj=target, mode="wb", compresslevel=3, mtime=0, filename="") as zipped,
         tarfile.open(fileobj=zipped, mode="w|") as tar,
     ):
-        document = json.dumps(manifest, indent=1, sort_keys=True).encode()
-        _add(tar, MANIFEST, len(document), BytesIO(document))
+        text = document(manifest)
+        _add(tar, MANIFEST, len(text), BytesIO(text))
         for name, path in files.items():
             with path.open("rb") as file:
                 _add(tar, name, manifest["files"][name]["size"], file)
@@ -84,6 +91,27 @@ def read(source: IO[bytes], into: Path | None = None) -> dict[str, Any]:
     return manifest
 
 
+def read_folder(top: Path, into: Path | None = None) -> dict[str, Any]:
+    """Check the files that restic has restored, as `read` does. With `into`, move them below that folder."""
+    top = top.parent.resolve() / top.name
+    manifest = _parsed(_plain(top, MANIFEST).read_bytes())
+    for name, entry in manifest["files"].items():
+        path = _plain(top, name)
+        if entries({name: path})[name] != entry:
+            raise _damaged(f"the checksum of {name} is wrong")
+        if into is not None:
+            (into / name).parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            path.replace(into / name).chmod(0o600)
+    return manifest
+
+
+def _plain(top: Path, name: str) -> Path:
+    path = top / name
+    if not path.is_file() or path.resolve() != path:
+        raise _damaged(f"{name} is missing")
+    return path
+
+
 def _manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> dict[str, Any]:
     first = next(members, None)
     file = tar.extractfile(first) if first is not None and first.isreg() else None
@@ -93,8 +121,12 @@ def _manifest(tar: tarfile.TarFile, members: Iterator[tarfile.TarInfo]) -> dict[
             f"the file is not a backup, because it does not begin with {MANIFEST}",
             hint=f"give a file that {DMS} backup wrote",
         )
+    return _parsed(file.read())
+
+
+def _parsed(text: bytes) -> dict[str, Any]:
     try:
-        manifest: dict[str, Any] = json.loads(file.read())
+        manifest: dict[str, Any] = json.loads(text)
         files = {str(name): (int(one["size"]), str(one["sha256"])) for name, one in manifest["files"].items()}
         known = int(manifest["format"])
         manifest["left_out"] = [

@@ -28,15 +28,17 @@ def vendor() -> str:
     return str(connections["default"].vendor)
 
 
-def snapshot(folder: Path) -> dict[str, Path]:
+def snapshot(folder: Path, *, packed: bool = True) -> dict[str, Path]:
     """Write a copy of every database into `folder`; return the files by their names in db/.
 
     Each copy shows the database at a single point in time, and writers do not wait for it. SQLite is copied through the
-    site's own connection (in WAL mode), and PostgreSQL with `pg_dump`.
+    site's own connection (in WAL mode), and PostgreSQL with `pg_dump`. restic finds nothing that it has in a dump
+    that is `packed`.
     """
     if vendor() == "postgresql":
         # The release that a service offers its other machines is large, and can be offered again.
-        _tool("pg_dump", "--format=custom", f"--exclude-table={OFFERED}", f"--file={folder / DUMP}")
+        options = ["--format=custom", f"--exclude-table={OFFERED}", *([] if packed else ["--compress=0"])]
+        _tool("pg_dump", *options, f"--file={folder / DUMP}")
         return {DUMP: folder / DUMP}
     found = {}
     for alias in settings.DATABASES:

@@ -9,21 +9,20 @@ from __future__ import annotations
 
 import os
 import shutil
-import sys
 import tempfile
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from capabilities.key.rules import wallet_accounts
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.times import NS
-from dmsweb.backup import archive
 from dmsweb.backup.contents import LOGS
+from dmsweb.backup.sources import Source
 from dmsweb.home import Home
 from dmsweb.launch import control
 
@@ -31,14 +30,12 @@ from dmsweb.launch import control
 OF_A_SITE = ("secrets", "key", "cap", "db", "work/deployments", wallet_accounts.FILE)
 
 
-def restore(
-    home: Home, source: Path | None, *, force: bool, progress: Callable[[str], None]
-) -> dict[str, Any]:
-    """Restore `source` (None: standard input) into an empty home. With `force`, first set an existing site aside.
+def restore(home: Home, source: Source, *, force: bool, progress: Callable[[str], None]) -> dict[str, Any]:
+    """Restore `source` into an empty home. With `force`, first set an existing site aside.
 
     Returns the manifest with two more members: `set_aside` is the folder of the previous site, or empty, and
     `messages_from` the time from which all messages of peers are accepted again. Raises Refusal, and then nothing has
-    changed.
+    changed, except that volumes which were restored stay for the next try.
 
     Django must not be set up before, because its settings must name the folder in which the site is prepared.
     """
@@ -58,8 +55,8 @@ def restore(
     staged = Path(tempfile.mkdtemp(prefix=".restore-", dir=home.root))
     try:
         progress("reading the backup")
-        manifest = _unpack(source, staged)
-        until_ns = _prepare(staged, home, manifest, force=force, progress=progress)
+        manifest = source.unpack(staged)
+        until_ns = _prepare(source, staged, home, manifest, force=force, progress=progress)
         parts = sorted({*OF_A_SITE, *(name.partition("/")[0] for name in manifest["files"])} - {"work"})
         aside = _set_aside(home, parts)
         for part in parts:
@@ -95,24 +92,14 @@ def _used(home: Home) -> list[Path]:
     return sorted(path for found in folders for path in found)
 
 
-def _unpack(source: Path | None, staged: Path) -> dict[str, Any]:
-    if source is None:
-        return archive.read(sys.stdin.buffer, staged)
-    try:
-        file: IO[bytes] = source.open("rb")
-    except OSError as error:
-        raise Refusal(
-            "not_found",
-            f"{source}: {error.strerror}",
-            status=404,
-            hint=f"give a file that {DMS} backup wrote",
-        ) from None
-    with file:
-        return archive.read(file, staged)
-
-
 def _prepare(
-    staged: Path, home: Home, manifest: dict[str, Any], *, force: bool, progress: Callable[[str], None]
+    source: Source,
+    staged: Path,
+    home: Home,
+    manifest: dict[str, Any],
+    *,
+    force: bool,
+    progress: Callable[[str], None],
 ) -> int:
     """Migrate the site in the folder `staged` to this release, and mark what it lacks.
 
@@ -142,6 +129,7 @@ def _prepare(
     migrate_if_needed(progress)
     logs = manifest.get("logs", any(LOGS.match(name) for name in manifest["files"]))
     manifest["left_out"][:0] = rows.mark_missing((staged, home.root), logs=bool(logs))
+    source.complete(home, manifest, progress)
     until_ns = time.time_ns() + int(NUMBERS.envelope_max_ahead_s * NS)
     nonces.floor_set(until_ns)
     connections.close_all()

@@ -10,15 +10,19 @@ from typing import Final
 from django.db import connection
 
 from capabilities.rules.product import DMS
+from deployments.files.services import files_in_use, files_kept
 from deployments.formats.results import Left
 from deployments.logs.text import notice
 from deployments.models import Allocation, DeploymentEvent, VmImage
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from dmsweb.backup.contents import LeftOut
+from node.backup.selectors import open_runs
 from node.backup.services import site_did
+from node.models import Peer
+from node.volume.people import folder_name, owners_part
 from workers.files.results import results_of
-from workers.files.store import Store
+from workers.files.store import Store, stores
 from workers.log.files import MISSING
 from workers.log.storage import attempt_folder
 
@@ -37,18 +41,36 @@ def image_files(home: Path) -> dict[str, Path]:
     return {path.relative_to(home).as_posix(): path for bundle in bundles for path in store.files_of(bundle)}
 
 
+def upload_files(home: Path) -> dict[str, Path]:
+    """Return the uploads that deployments need to run again, and the records of the first files of volumes.
+
+    Those of guests are left out: their own sites send them again.
+    """
+    needed, guests = (
+        files_in_use() | files_kept(),
+        set(map(folder_name, Peer.objects.values_list("did", flat=True))),
+    )
+    paths: list[Path] = []
+    for root in (one for one in stores(home) if owners_part(one.parent.name) not in guests):
+        bundles = needed.intersection(path.name for path in root.glob("bundles/*"))
+        paths += [path for bundle in bundles for path in Store(root).files_of(bundle)]
+        paths += root.glob("begun/*")
+    return {path.relative_to(home).as_posix(): path for path in paths}
+
+
 def mark_missing(homes: Sequence[Path], *, logs: bool) -> list[LeftOut]:
     """Mark the rows of a restored site whose files are missing, and return the VM images among them.
 
     Django's home is the restored one. The files of an image may be in any of `homes`. `logs`: the backup has them.
     """
+    open_runs().delete()  # the backup was made in the middle of one
     _mark_results()
     if not logs:
         _mark_logs()
     VmImage.objects.filter(bundle="", state=VmImage.State.HERE).update(state=VmImage.State.FETCHING)
     uploaded = VmImage.objects.exclude(bundle="").select_related("owner")
-    stores = [Store.of(home, site_did()) for home in homes]
-    lost = [image for image in uploaded if not any(store.files_of(image.bundle) for store in stores)]
+    places = [Store.of(home, site_did()) for home in homes]
+    lost = [image for image in uploaded if not any(store.files_of(image.bundle) for store in places)]
     VmImage.objects.filter(pk__in=[one.pk for one in lost]).update(
         state=VmImage.State.FAILED, progress=NO_IMAGE
     )

@@ -7,7 +7,7 @@ import secrets
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any
@@ -17,8 +17,8 @@ from django.utils import timezone
 from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version
 from dmsweb.backup import archive, databases
-from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, Contents, Rule, contents_of
-from dmsweb.backup.rows import image_files
+from dmsweb.backup.contents import LOGS, RESULTS, UNREADABLE, UPLOADS, VOLUMES, Contents, Rule, contents_of
+from dmsweb.backup.rows import image_files, upload_files
 from dmsweb.database import schema
 from dmsweb.home import Home
 from node.backup.services import site_did
@@ -53,16 +53,27 @@ def save(
         ) from error
 
 
-def _save(
-    home: Home, target: Path | None, folder: Path, adding: list[Rule], progress: Callable[[str], None]
-) -> dict[str, Any]:
-    progress("copying the databases")
-    files = {f"db/{name}": path for name, path in databases.snapshot(folder).items()}
-    progress("copying the files")
-    own = [path.resolve() for path in (folder, target) if path]
+def gathered(
+    home: Home,
+    folder: Path,
+    *,
+    adding: Collection[Rule] = (),
+    without: Collection[Path] = (),
+    for_repository: bool = False,
+) -> tuple[dict[str, Any], dict[str, Path]]:
+    """Return the manifest, still without its `files`, and the files by their names. Copies go into `folder`.
+
+    A repository gets the uploads, too, and stores the volumes beside the site.
+    """
+    files = {
+        f"db/{name}": path for name, path in databases.snapshot(folder, packed=not for_repository).items()
+    }
+    own = [path.resolve() for path in (folder, *without)]
     contents = contents_of(home.root.resolve(), adding=adding, without=own)
-    # The files of an image never change, so they need no copy.
-    files = _copies(contents, folder / "copies") | image_files(home.root) | files
+    # The files of an image or an upload never change, so they need no copy.
+    uploads = upload_files(home.root) if for_repository else {}
+    files = _copies(contents, folder / "copies") | image_files(home.root) | uploads | files
+    held = (VOLUMES.what, UPLOADS.what) if for_repository else ()
     manifest = {
         "format": archive.FORMAT,
         "version": version(),
@@ -71,9 +82,17 @@ def _save(
         "database": databases.vendor(),
         "migrations": schema.migrations(),
         "logs": LOGS in adding,
-        "left_out": contents.left_out,
-        "files": archive.entries(files),
+        "left_out": [one for one in contents.left_out if one["what"] not in held],
     }
+    return manifest, files
+
+
+def _save(
+    home: Home, target: Path | None, folder: Path, adding: list[Rule], progress: Callable[[str], None]
+) -> dict[str, Any]:
+    progress("copying the databases and the files")
+    manifest, files = gathered(home, folder, adding=adding, without=[target] if target else [])
+    manifest["files"] = archive.entries(files)
     progress("writing the backup")
     if target is None:
         archive.write(sys.stdout.buffer, manifest, files)

@@ -213,6 +213,7 @@ VERBS: dict[str, tuple[str, str]] = {
         "Show or change how the node logs and where it sends lines and traces.",
     ),
     "backup": ("dmsweb.cli.launch.backup:backup", "Save the site as one file, even while it runs."),
+    "backups": ("dmsweb.cli.launch.backups:backups", "Back up the site and its volumes on a schedule."),
     "restore": ("dmsweb.cli.launch.backup:restore", "Restore a saved site into an empty home."),
     "key": (
         "dmsweb.cli.rights.keys:key",
@@ -232,7 +233,7 @@ VERBS: dict[str, tuple[str, str]] = {
 
 # The sections of `--help`, with the verbs of each.
 SECTIONS = {
-    "Start": "up down status doctor demo install upgrade uninstall backup restore completion version help",
+    "Start": "up down status doctor demo install upgrade uninstall backup backups restore completion version help",
     "Deploy": "run deploy array schedule compose plan ask-above validate translate vm",
     "Change": "apply history rollback scale promote move hook",
     "Look": "ps ls get show inspect logs wait stats subnet top queue notice",

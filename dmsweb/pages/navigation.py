@@ -81,6 +81,7 @@ SECTIONS: Final = {
             ),
         ),
         Page("Activity", "audit", "activity", ROOT, "a"),
+        Page("Backups", "backups", "archive", "/dms/backup/status"),
         Page(
             "Settings",
             "settings",

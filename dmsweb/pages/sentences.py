@@ -196,6 +196,10 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/organisation/remove": "remove the organisation {Name}",
     "/dms/role/remove": "remove the role {Name}",
     "/dms/role/set": "set what the role {Name} allows",
+    "/dms/backup/set": "change the settings of the backups",
+    "/dms/backup/remove": "end the backups",
+    "/dms/backup/start": "back up the site",
+    "/dms/backup/prove": "prove the backups",
     "/dms/site/settings/set": "change the settings of the site",
     "/dms/team/member": Either(
         "Role", "viewer", "make {User:person} [{Role}|viewer] in {Team:team}",

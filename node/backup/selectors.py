@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import json
+from datetime import datetime, timedelta
 from typing import Final
 
+from django.db.models import QuerySet
+
 from capabilities.key.custody import unseal_secret
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
-from node.backup.models import BackupRepository
+from node.backup.models import BackupRepository, BackupRun, Snapshot
 from node.backup.rules.location import Location
+from node.periodic.rules import Recurrence
 
 PURPOSE: Final = b"backup repository"
 
@@ -22,10 +28,44 @@ def repository_get() -> BackupRepository:
     """Return the site's repository. Raises Refusal if there is none."""
     if row := repository():
         return row
-    hint = "an administrator chooses the place for them"
+    hint = f"an administrator sets them up: {DMS} backups set ADDRESS"
     raise Refusal("no_repository", "this site has no backups set up", status=409, hint=hint)
 
 
 def location_of(row: BackupRepository) -> Location:
     """Return the repository with its key and credentials. Only the host node can."""
     return Location(**json.loads(unseal_secret(bytes(row.sealed), PURPOSE)))
+
+
+def recurrence_of(row: BackupRepository) -> Recurrence | None:
+    """Return the times of the backups; None if they come only on request."""
+    return Recurrence.parse(row.schedule, row.time_zone) if row.schedule else None
+
+
+def open_runs() -> QuerySet[BackupRun]:
+    """Return the backups and proofs that have not ended."""
+    return BackupRun.objects.filter(ended_at=None)
+
+
+def last_run(kind: str) -> BackupRun | None:
+    """Return the last backup, or the last proof, that has ended."""
+    return BackupRun.objects.filter(kind=kind).exclude(ended_at=None).first()
+
+
+def is_overdue(row: BackupRepository, now: datetime) -> bool:
+    """Say whether a backup should have ended hours ago: it hangs, or no worker has begun it."""
+    late = now - timedelta(seconds=NUMBERS.backup_late_s)
+    unfinished = open_runs().filter(kind=BackupRun.Kind.BACKUP, created_at__lt=late)
+    return bool(row.backup_at and row.backup_at < late) or unfinished.exists()
+
+
+def trouble_of(row: BackupRepository | None, now: datetime) -> str:
+    """Return why the backups would not bring the site back as it is; empty if they would."""
+    if row is None:
+        return "backups are not set up"
+    for kind in BackupRun.Kind.values:
+        if (run := last_run(kind)) and run.state == BackupRun.State.FAILED:
+            return f"the last {kind} failed"
+    if is_overdue(row, now):
+        return "the backup is overdue"
+    return "" if Snapshot.objects.filter(name="").exists() else "there is no backup yet"

@@ -1,16 +1,26 @@
-"""Repositories for tests."""
+"""Repositories for tests: in a folder, and on real S3 and SFTP servers on the loopback."""
 
 from __future__ import annotations
 
+import os
+import socket
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+import httpx
 
 from node.backup.models import BackupRepository
 from node.backup.rules.location import Location
 from node.backup.services import sealed
+from tests.support.require import require
+from tests.support.services import free_port, wait_for
 from workers.backup.access import backup_folder
 from workers.backup.restic import Restic
 
 KEY = "a key for the tests"
+S3_KEYS = {"AWS_ACCESS_KEY_ID": "the-access-key", "AWS_SECRET_ACCESS_KEY": "the-secret-of-s3"}
 
 
 def set_up_repository(folder: Path) -> Restic:
@@ -21,3 +31,81 @@ def set_up_repository(folder: Path) -> Restic:
         address=str(folder), sealed=sealed(restic.location), restic_id=restic.identity()
     )
     return restic
+
+
+def damage(folder: Path) -> None:
+    """Flip one bit in the largest file of a repository's data, as a failing disk would."""
+    pack = max(folder.glob("data/*/*"), key=lambda path: path.stat().st_size)
+    data = bytearray(pack.read_bytes())
+    data[len(data) // 2] ^= 1
+    pack.chmod(0o600)
+    pack.write_bytes(data)
+
+
+@contextmanager
+def _server(command: list[str], port: int, **variables: str) -> Iterator[None]:
+    def listens() -> bool:
+        with socket.socket() as link:
+            return not link.connect_ex(("127.0.0.1", port))
+
+    quiet = subprocess.DEVNULL
+    with subprocess.Popen(
+        command, env={"PATH": os.environ["PATH"], **variables}, stdout=quiet, stderr=quiet
+    ) as process:
+        try:
+            wait_for(listens, timeout_s=60, what=command[0])
+            yield
+        finally:
+            process.kill()
+
+
+@contextmanager
+def s3_server(folder: Path) -> Iterator[str]:
+    """Run MinIO, which admits `S3_KEYS`; yield the address of a repository in a bucket that does not exist yet."""
+    port, (user, password) = free_port(), S3_KEYS.values()
+    command = [require("minio"), "server", "--quiet", "--address", f"127.0.0.1:{port}", str(folder / "data")]
+    offline = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
+    with _server(
+        command, port, HOME=str(folder), MINIO_ROOT_USER=user, MINIO_ROOT_PASSWORD=password, **offline
+    ):
+        ready = f"http://127.0.0.1:{port}/minio/health/cluster"
+        wait_for(lambda: httpx.get(ready, trust_env=False).is_success, timeout_s=60, what="MinIO's disk")
+        yield f"s3:http://127.0.0.1:{port}/backups/site"
+
+
+@contextmanager
+def sftp_server(folder: Path) -> Iterator[tuple[str, Path, str]]:
+    """Run Dropbear; yield the address of a repository, the file of the one key that it admits, and its host key.
+
+    It reads the admitted keys from the user's home, so it gets a list of users of its own.
+    """
+    require("root")
+    require("ssh")
+    key, host, port = folder / "key", folder / "host", free_port()
+    (folder / ".ssh").mkdir(mode=0o700, parents=True)
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    key.with_suffix(".pub").rename(folder / ".ssh" / "authorized_keys")
+    (folder / "passwd").write_text(f"keeper:x:0:0::{folder}:/bin/sh\n")
+    server = [
+        require("dropbear"),
+        "-Fsjk",
+        "-r",
+        str(host),
+        "-P",
+        str(folder / "pid"),
+        "-c",
+        require("sftp-server"),
+    ]
+    made = subprocess.run(
+        ["dropbearkey", "-t", "ed25519", "-f", host], capture_output=True, text=True, check=True
+    )
+    apart = [
+        "unshare",
+        "--mount",
+        "sh",
+        "-c",
+        'mount --bind "$0" /etc/passwd && exec "$@"',
+        str(folder / "passwd"),
+    ]
+    with _server([*apart, *server, "-p", f"127.0.0.1:{port}"], port):
+        yield f"sftp://keeper@127.0.0.1:{port}/site", key, made.stdout

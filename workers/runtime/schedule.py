@@ -39,6 +39,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "clients": every("workers.tasks.monitor.clients", NUMBERS.clients_look_s, "monitor"),
     "hooks": every("workers.tasks.orchestrate.hooks", NUMBERS.hook_sweep_s, "network"),
     "retention": every("workers.tasks.monitor.retention", NUMBERS.retention_sweep_s, "monitor"),
+    "backups": every("dmsweb.backup.tasks.look", NUMBERS.backup_look_s, "monitor"),
     "purge-nonces": every("workers.tasks.monitor.purge_nonces", NUMBERS.nonce_purge_s, "monitor"),
     "arrays": every("workers.tasks.orchestrate.arrays", NUMBERS.sweep_pending_s, "orchestrator"),
     "hello": every("workers.tasks.peers.greet", NUMBERS.peer_hello_s, "network"),

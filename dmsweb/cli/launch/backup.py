@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import os
+import tempfile
+from datetime import UTC
 from pathlib import Path
+from typing import Any
 
 import click
 
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.backup.contents import LeftOut
-from dmsweb.cli.common.output import Output
+from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
+from dmsweb.cli.launch.backups import admission, admission_options, asked, minute
+from node.backup.rules.location import Location
 
 STREAM = "-"
 PATHS_SHOWN = 10
@@ -37,12 +42,7 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
         )
     if target is None and session.json:
         raise click.UsageError("with --json the backup cannot go to standard output; give a FILE")
-    os.environ["DMS_HOME"] = str(session.home.root)
-    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
-    _require_site(session)
-    import django
-
-    django.setup()
+    site_open(session)
     from dmsweb.backup.saving import save
 
     manifest = save(session.home, target, logs=logs, results=results, progress=session.output.log)
@@ -64,28 +64,75 @@ def backup(session: Session, file: str, logs: bool, results: bool, overwrite: bo
     session.show(answer, people)
 
 
-@verb("restore", help="Put a site from FILE (- for standard input) into an empty home.", here=True)
-@click.argument("file", metavar="FILE")
+@verb(
+    "restore",
+    help="Put a site into an empty home: from FILE (- for standard input), or with its volumes from the ADDRESS of its "
+    "backups. S3 takes AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY from the environment.",
+    here=True,
+)
+@click.argument("file", metavar="FILE|ADDRESS")
 @click.option(
     "--force", is_flag=True, help="Restore even if the home has a site, which is moved to a folder beside it."
 )
-def restore(session: Session, file: str, force: bool) -> None:
-    """Check the file, prepare the site, move it into place, and print the next steps."""
-    from dmsweb.backup import restoring
+@admission_options
+@click.option("--list", "listing", is_flag=True, help="Only list the backups at ADDRESS.")
+@click.option(
+    "--snapshot", default="", metavar="ID", help="One of the backups at ADDRESS; default: the newest."
+)
+@click.option("--no-volumes", is_flag=True, help="Restore the site at ADDRESS without its volumes.")
+def restore(
+    session: Session, file: str, force: bool, listing: bool, snapshot: str, no_volumes: bool, **options: Any
+) -> None:
+    """Check the backup, prepare the site, move it into place, and print the next steps."""
+    from dmsweb.backup import restoring, sources
 
-    source = None if file == STREAM else Path(file).absolute()
+    source: sources.Source
+    if file.startswith(("s3:", "sftp:")) or Path(file).is_dir():
+        address = str(Path(file).absolute()) if Path(file).is_dir() else file
+        given = admission(address, **options)
+        given["key"] = given["key"] or os.environ.get("RESTIC_PASSWORD") or asked("Key of the backups")
+        location = Location(address, **given)
+        if listing:
+            _list(session, location)
+            return
+        source = sources.Repository(location, snapshot, with_volumes=not no_volumes)
+    elif listing or snapshot or no_volumes or any(options.values()):
+        raise click.UsageError(
+            f"{file} is no folder, and does not begin with s3: or sftp:; a FILE takes only --force"
+        )
+    else:
+        source = sources.File(None if file == STREAM else Path(file).absolute())
     answer = restoring.restore(session.home, source, force=force, progress=session.output.log)
+    volumes = answer.get("volumes", [])
 
     def people(out: Output) -> None:
         out.line(f"restored {answer['did']} as of {answer['created_at']} into {session.home.root}")
         if answer["set_aside"]:
             out.line(f"the previous site is in {answer['set_aside']}")
+        for one in volumes:
+            out.line(
+                f"volume {one['name']} of {one['owner']}: {one['state'].replace('_', ' ')}; {one['detail']}"
+            )
         for line in _left_out_lines(answer["left_out"]):
             out.line(line)
         out.line(f"the site refuses messages of other nodes that expire before {answer['messages_from']}")
         out.line(f"start it with {DMS} up; it then removes workloads that the backup does not know")
 
     session.show(answer, people)
+    if any(one["state"] == "failed" for one in volumes):
+        session.exit(EXIT_FAILED)
+
+
+def _list(session: Session, location: Location) -> None:
+    from workers.backup.restic import Restic
+
+    with tempfile.TemporaryDirectory() as folder:
+        restic = Restic(location, Path(folder), locks=False)
+        restic.identity()
+        found = [one for one in reversed(restic.snapshots()) if one.is_site()]
+    items = [{"id": one.id, "at": one.at.astimezone(UTC).isoformat(), "did": one.tags.site} for one in found]
+    rows = [[one["id"][:8], minute(one["at"]), one["did"]] for one in items]
+    session.show({"items": items}, lambda out: out.table(table(["id", "made", "site"], rows)))
 
 
 def _left_out_lines(left_out: list[LeftOut]) -> list[str]:
@@ -97,9 +144,14 @@ def _left_out_lines(left_out: list[LeftOut]) -> list[str]:
     return lines
 
 
-def _require_site(session: Session) -> None:
-    """Refuse a home without a site. Django would otherwise create secrets in it."""
+def site_open(session: Session) -> None:
+    """Set up Django for the home. Refuse a home without a site, in which Django would create secrets."""
     if not session.home.path("secrets").is_dir():
         raise Refusal(
             "not_found", f"there is no site in {session.home.root}", status=404, hint="name it with --home"
         )
+    os.environ["DMS_HOME"] = str(session.home.root)
+    os.environ.setdefault("DJANGO_SETTINGS_MODULE", "dmsweb.settings")
+    import django
+
+    django.setup()

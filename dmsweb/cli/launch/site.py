@@ -7,6 +7,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from socket import gethostname
 from typing import Any
@@ -18,7 +19,7 @@ from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
-from dmsweb.launch.doctor import examine, firewall
+from dmsweb.launch.doctor import backups, examine, firewall
 from dmsweb.launch.doctor.check import Check
 from dmsweb.launch.doctor.sandbox import judged
 from dmsweb.launch.processes.recipes import PROCESSES_MAX, kind_of
@@ -211,12 +212,20 @@ def _firewall_of_site(session: Session) -> Check:
         return Check(firewall.NAME, True, f"the site does not tell: {refusal.detail}")
 
 
+def _backups_of_site(session: Session) -> Check:
+    """Return how the backups of the running site stand."""
+    if control.status(session.home)["ready"] and not session.url:
+        with suppress(Refusal):
+            return backups.standing(session.call("/dms/backup/status"))
+    return backups.standing(None)
+
+
 @verb("doctor", help="Check what this machine lacks, what effect that has, and how to fix it.", here=True)
 def doctor(session: Session) -> None:
     """Examine the machine. Exit with code 1 only if the site cannot start."""
     site = _sandbox_of_site(session)
     checks = [site if site and check.name == site.name else check for check in examine(session.home)]
-    checks.append(_firewall_of_site(session))
+    checks += [_firewall_of_site(session), _backups_of_site(session)]
 
     def people(out: Output) -> None:
         for check in checks:

@@ -52,6 +52,13 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_WORKER_DATABASE_URL", "the database's address for worker nodes", "`DATABASE_URL`"),
         V("DMS_WORKER_REDIS_URL", "the broker's address for worker nodes", "`REDIS_URL`"),
     ],
+    "Backups": [
+        V("DMS_BACKUP_PROOF_S", "the time between two [proofs](backup.md#the-proof)"),
+        V("DMS_BACKUP_PROOF_BYTES", "A proof restores volumes up to this size together."),
+        V("DMS_BACKUP_RECENT_S", "Younger backups stay whatever the keep rules say."),
+        V("DMS_BACKUP_LATE_S", "A backup that has not ended so long after its time is overdue."),
+        V("DMS_BACKUP_STEP_S", "the longest time for saving or restoring one volume"),
+    ],
     "Mail": [
         V("DMS_EMAIL_HOST", "the SMTP server; without one the site sends no mail"),
         V("DMS_EMAIL_PORT", "its port", "587"),

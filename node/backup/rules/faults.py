@@ -9,6 +9,7 @@ from typing import Final
 from capabilities.rules.refusal import Refusal
 from node.backup.rules.location import Location
 
+EXISTS: Final = "repository_exists"
 LOCKED: Final = "repository_locked"
 MISSING: Final = "repository_missing"
 WRONG_KEY: Final = "wrong_key"
@@ -22,6 +23,13 @@ KNOWN: Final = (
         "the key does not open the repository",
         "give the key that its set-up showed",
     ),
+    (
+        EXISTS,
+        "config file already exists|already initialized",
+        "this address has a repository",
+        "give its key",
+    ),
+    (MISSING, "bucket does not exist", "the server has no such bucket", "check the address"),
     (LOCKED, "already locked", "another program has locked the repository", "try again when that has ended"),
     (
         "wrong_host_key",

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Final
 
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Reason, Refusal
 
 ADDRESS_MAX: Final = 500
@@ -59,11 +60,19 @@ class Location:
         """Return the parts of the address. Raises Refusal if something that its kind needs is missing."""
         address = address_of(self.address)
         if not self.key or not self.key.isprintable():
-            raise invalid("key", "the repository's key is missing", "give the key as one line of text")
+            raise invalid(
+                "key",
+                "the repository's key is missing",
+                f"give it as one line of text, as with {DMS} restore ADDRESS --key-file FILE",
+            )
         # Without both, restic would look for other credentials, at last at the metadata address of a cloud.
         pair = (self.access_key, self.secret_key)
         if address.kind is Kind.S3 and not all(one.strip() and one.isprintable() for one in pair):
-            raise invalid("secret_key", "S3 needs an access key and its secret key", "give both")
+            raise invalid(
+                "secret_key",
+                "S3 needs an access key and its secret key",
+                "give both; a command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            )
         if not re.fullmatch(r"[A-Za-z0-9_-]*", self.region):
             raise invalid("region", "the region is not a name", "write it as in eu-central-1")
         if address.kind is Kind.SFTP:

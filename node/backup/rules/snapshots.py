@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
 from node.backup.rules.tags import Tags
 
 
@@ -29,6 +32,10 @@ class Stored:
     at: datetime
     tags: Tags
 
+    def is_site(self, did: str = "") -> bool:
+        """Say whether it holds a site, and no volume. With `did`, it must be that site."""
+        return bool(self.tags.site) and not self.tags.name and did in ("", self.tags.site)
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
@@ -41,3 +48,17 @@ class Entry:
     uid: int
     gid: int
     modified_at: datetime
+
+
+def site_snapshot(listed: Sequence[Stored], wanted: str = "") -> Stored:
+    """Return the snapshot of a site whose id begins with `wanted`, or the newest. Raises Refusal if that is unclear."""
+    found = [one for one in listed if one.is_site() and one.id.startswith(wanted)]
+    hint = f"{DMS} restore ADDRESS --list shows the backups, and --snapshot chooses one"
+    if not found:
+        which = f" whose id begins with {wanted[:64]!r}" if wanted else ""
+        raise Refusal("not_found", f"the repository has no backup of a site{which}", status=404, hint=hint)
+    if wanted and found[1:]:
+        raise Refusal("ambiguous", f"the ids of {len(found)} backups begin with {wanted!r}", hint=hint)
+    if len({one.tags.site for one in found}) > 1:
+        raise Refusal("ambiguous", "the repository has the backups of several sites", hint=hint)
+    return max(found, key=lambda one: one.at)

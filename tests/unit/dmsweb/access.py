@@ -44,6 +44,8 @@ A: /dms/node/workers/end /dms/node/workers/redeem /dms/organisation/new
 A: /dms/role/list /dms/role/remove /dms/role/set /dms/user/add /dms/user/disable /dms/user/enable
 A: /dms/user/invitation/list /dms/user/invitation/revoke /dms/user/invite /dms/user/list /dms/user/role
 A: /dms/user/machine
+A: /dms/backup/set /dms/backup/remove
+OP: /dms/backup/status /dms/backup/start /dms/backup/prove
 A: /dms/site/settings/get /dms/site/settings/set
 A: /dms/node/template/list /dms/node/template/add /dms/node/template/remove
 D: /dms/node/allocation/exec /dms/node/allocation/restart /dms/node/allocation/stop /dms/node/container/start
@@ -131,6 +133,8 @@ EVERYBODY: api/v1/actor/handle invited/<str:secret>/ join/ livez login/
 EVERYBODY: login/link/<str:token> logout/ readyz
 OP: jobs/requests/ metrics nodes/<uuid:pk>/capability/
 OP: nodes/<uuid:pk>/onboard/
+OP: backups/
+A: POST:backups/
 V: nodes/<uuid:pk>/firewall/
 NO_BAD_TOKEN: api/docs/ api/schema/
 V: (start) account/2fa/ account/2fa/authenticate/ account/2fa/reauthenticate/ account/2fa/recovery-codes/

@@ -113,6 +113,7 @@ def sealed(folder: Path) -> Iterator[None]:
                 probe=Probe(),
                 transports=dict.fromkeys(node_outside.OUTSIDE.transports, Nobody()),
                 network=Nobody(),
+                repository_open=lambda location: "0" * 64,
             ),
             work_outside: work_outside.Outside(
                 logs=Logs(),

@@ -45,6 +45,7 @@ NOT_RECORDED = {
         "keptcontainer",
         "reservation",
         "seennonce",
+        "snapshot",
         "usagesample",
     },
     "deployments": {

@@ -47,6 +47,8 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "exec": Page("Terminal", "deployment-terminal", of_deployment=True),
     "history": Page("Versions", "deployment-versions", of_deployment=True),
     "cancel": Page("Cancel the update", "deployment", of_deployment=True),
+    "backups": Page("Backups", "backups"),
+    "restore": None,
     "promote": Page("Promote", "deployment", of_deployment=True),
     "hook": Page("Hook", "deployment-settings", of_deployment=True),
     "publish": Page("Publish", "deployment-settings", of_deployment=True),

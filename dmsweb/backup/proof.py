@@ -1,0 +1,79 @@
+"""Proves the backups: checks the repository, restores snapshots into a scratch place, and compares their files."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Iterator
+
+from django.db.models import F, Max
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.backup import archive
+from node.backup.models import Snapshot
+from node.backup.selectors import repository_get
+from node.machine.rules.quantities import show_bytes
+from node.models import Volume
+from node.pages.rules.formats import count
+from workers.backup.access import backup_folder, compared, scratch, site_restic
+from workers.backup.restic import Restic
+
+
+def prove(say: Callable[[str], None]) -> tuple[str, list[str]]:
+    """Do a proof, and return its summary and its faults. Raises Refusal for one that concerns the whole site."""
+    say("opening the repository")
+    restic = site_restic()
+    _, faults = compared(restic)
+    site = Snapshot.objects.filter(name="").first()
+    if site is None:
+        raise Refusal(
+            "no_backup", "the repository has no backup of the site", hint=f"{DMS} backups now makes one"
+        )
+    volumes = list(_newest_of_volumes())
+    is_small = sum(size for _, size in volumes) <= NUMBERS.backup_proof_bytes
+    parts = 1 if is_small else NUMBERS.backup_proof_parts
+    part = repository_get().proofs % parts + 1
+    say("checking the repository")
+    restic.check(part, parts)
+    say("restoring the site")
+    _restore(restic, site)
+    proved, total = 0, 0
+    for snapshot, size in volumes:
+        # Workloads need the disk more than a proof does.
+        fits = size <= shutil.disk_usage(backup_folder()).free // 2
+        if not fits or (total and total + size > NUMBERS.backup_proof_bytes):
+            continue
+        say(f"restoring the volume {snapshot.name}")
+        total += size
+        try:
+            _restore(restic, snapshot)
+            proved += 1
+        except Refusal as refusal:
+            faults.append(f"{snapshot.name} of {snapshot.owner}: {refusal.told}")
+    some = (
+        count(proved, "volume") if proved == len(volumes) else f"{proved} of {count(len(volumes), 'volume')}"
+    )
+    read = "all" if parts == 1 else f"part {part} of {parts}"
+    summary = (
+        f"restored and compared the site and {some} ({show_bytes(total)}); read {read} of the repository"
+    )
+    return summary + (f"; it had {count(len(faults), 'fault')}" if faults else ""), faults
+
+
+def _newest_of_volumes() -> Iterator[tuple[Snapshot, int]]:
+    """Yield the newest snapshot of each volume with its size; first those whose last proof is longest ago."""
+    saved = Volume.objects.filter(snapshots__isnull=False).annotate(proved=Max("snapshots__proved_at"))
+    for volume in saved.order_by(F("proved").asc(nulls_first=True), "pk"):
+        if newest := volume.snapshots.select_related("owner").first():
+            yield newest, volume.used_bytes if newest.size_bytes is None else newest.size_bytes
+
+
+def _restore(restic: Restic, snapshot: Snapshot) -> None:
+    """Restore a snapshot, and compare each file with the checksums that the backup took."""
+    with scratch("proof") as folder:
+        restic.restore(snapshot.restic_id, folder, verify=True)
+        if not snapshot.name:
+            archive.read_folder(folder / snapshot.root)
+    Snapshot.objects.filter(pk=snapshot.pk).update(proved_at=timezone.now())

@@ -1,0 +1,96 @@
+"""Saves the site and its volumes in the repository, and deletes what the keep rules drop."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable
+from datetime import timedelta
+from pathlib import Path
+
+from django.conf import settings
+from django.utils import timezone
+
+from capabilities.rules.numbers import NUMBERS
+from capabilities.rules.refusal import Refusal
+from deployments.backup.selectors import volumes_passed_over, volumes_to_save
+from dmsweb.backup import archive
+from dmsweb.backup.contents import UNREADABLE
+from dmsweb.backup.saving import gathered
+from node.backup.models import BackupRun, Snapshot
+from node.backup.rules.tags import Tags
+from node.backup.selectors import repository_get
+from node.backup.services import site_did, snapshot_note
+from node.backup.snapshots import snapshots_expire
+from node.machine.rules.quantities import show_bytes
+from node.pages.rules.formats import count
+from workers.backup.access import compared, scratch, site_restic
+from workers.backup.restic import Restic
+from workers.backup.volumes.saving import volumes_save
+
+
+def back_up(run: BackupRun, say: Callable[[str], None]) -> tuple[str, list[str]]:
+    """Do a backup, and return its summary and its faults. Raises Refusal if the site itself cannot be saved.
+
+    A run that continues does not save again what it has saved.
+    """
+    say("opening the repository")
+    restic = site_restic()
+    listed, faults = compared(restic)
+    reason = Snapshot.Reason.SCHEDULE
+    # The site may have been down for days in the middle of the run, and its clock may have been ahead.
+    now, long = timezone.now(), timedelta(seconds=NUMBERS.backup_late_s)
+    made = Snapshot.objects.filter(created_at__gte=max(run.created_at, now - long), reason=reason)
+    made = made.exclude(pk__in=list(made.filter(created_at__gt=now).values_list("pk", flat=True)))
+    if not made.filter(name="").exists():
+        say("saving the site")
+        faults += _site_save(restic)
+    done = set(made.values_list("volume", flat=True))
+    volumes = [one for one in volumes_to_save() if one.pk not in done]
+    say(f"saving {count(len(volumes), 'volume')}")
+    failed = 0
+    for number, outcome in enumerate(volumes_save(volumes, reason=reason), 1):
+        if outcome.fault:
+            failed += outcome.snapshot is None
+            faults.append(f"{outcome.volume.name} of {outcome.volume.owner}: {outcome.fault}")
+        say(f"saving volumes: {number} of {len(volumes)}")
+    rows = list(made.all())
+    size, added = (sum(getattr(row, name) or 0 for row in rows) for name in ("size_bytes", "added_bytes"))
+    saved = count(sum(1 for row in rows if row.name), "volume")
+    summary = [f"saved the site and {saved} ({show_bytes(size)}); the repository got {show_bytes(added)}"]
+    summary += [f"{count(failed, 'volume')} could not be saved"] * bool(failed)
+    if dropped := snapshots_expire(repository_get(), listed, now=timezone.now()):
+        say("deleting old backups")
+        try:
+            restic.forget(dropped)
+            restic.prune()
+        except Refusal as refusal:
+            faults.append(f"old backups were not deleted: {refusal.told}")
+    if faults and not failed:
+        summary.append(f"it had {count(len(faults), 'fault')}")
+    return "; ".join(summary + volumes_passed_over()[:5]), faults
+
+
+def _site_save(restic: Restic) -> list[str]:
+    """Save the files of `dms backup FILE` and the uploads, each as it is, so that restic finds what it has."""
+    with scratch("site") as folder:
+        manifest, files = gathered(settings.DMS_HOME, folder, for_repository=True)
+        top = folder / archive.TOP
+        files = {name: top / name for name, path in files.items() if _linked(path, top / name)}
+        (top / archive.MANIFEST).write_bytes(archive.document(manifest | {"files": archive.entries(files)}))
+        saved = restic.backup(top, Tags(site_did(), Snapshot.Reason.SCHEDULE.value))
+    snapshot_note(saved, reason=Snapshot.Reason.SCHEDULE)
+    unread = [path for one in manifest["left_out"] if one["what"] == UNREADABLE for path in one["paths"]]
+    return [f"the site cannot read its file {name}" for name in (*unread, *saved.unread)]
+
+
+def _linked(source: Path, target: Path) -> bool:
+    """Give a file a second name, or copy it. False if it is gone: an upload goes when nothing needs it any more."""
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        os.link(source, target)
+    except FileNotFoundError:
+        return False
+    except OSError:
+        shutil.copyfile(source, target)
+    return True

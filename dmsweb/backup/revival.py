@@ -1,0 +1,102 @@
+"""Prepares a site from a repository for its new machine: its volumes come back, and its workloads start again."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypedDict
+
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from capabilities.rules.refusal import Refusal
+from deployments.allocation.services.lifecycle import Ending, allocation_ended, drop_leases
+from deployments.models import Allocation
+from deployments.rules.failures import Cause
+from dmsweb.home import Home
+from node.backup.models import BackupRepository, Snapshot
+from node.backup.rules.snapshots import Stored
+from node.backup.selectors import recurrence_of, repository_get
+from node.backup.services import sealed
+from node.backup.snapshots import snapshots_compare
+from node.models import Volume
+from node.selectors import host_node
+from node.wake import unsent
+from workers.backup.restic import Restic
+from workers.backup.volumes.restoring import snapshot_restore
+from workers.volume.folders import folder_of
+
+LOST: Final = "the site was restored from a backup"
+
+
+class Restored(TypedDict):
+    """The fate of one volume. `state` is restored, kept (the home had it), left_out or failed."""
+
+    name: str
+    owner: str
+    state: str
+    detail: str
+
+
+def repository_adopt(restic: Restic, listed: Sequence[Stored], chosen: Stored) -> None:
+    """Store the repository as it was reached now, and learn the snapshots that are younger than the site's rows."""
+    row, now = repository_get(), timezone.now()
+    recurrence = recurrence_of(row)
+    # The operator may want to try another backup first, so the next one waits for its time.
+    BackupRepository.objects.update(
+        address=restic.location.address,
+        sealed=sealed(restic.location),
+        backup_at=recurrence.after(now) if recurrence else None,
+    )
+    snapshots_compare(listed, listed_at=now)
+
+
+def workloads_end() -> None:
+    """End what ran on the host node as a restart of its engine would. It then starts again, and no failure counts.
+
+    The site must not adopt a container that is still there, which writes to a folder that is no longer its volume.
+    Only rows change here, because this may be a rehearsal on the machine of the original.
+    """
+    node = host_node()
+    drop_leases(node.pk)
+    running = Allocation.objects.filter(node=node, status=Allocation.Status.RUNNING)
+    with unsent():
+        for key in list(running.values_list("pk", flat=True)):
+            for allocation in running.filter(pk=key):
+                allocation_ended(allocation, Ending(Cause.ENGINE_RESTARTED, LOST))
+
+
+def volume_snapshots(listed: Sequence[Stored], chosen: Stored) -> dict[int | None, Snapshot]:
+    """Return the newest snapshot of each volume, by the volume's key, up to the next backup of the site."""
+    rows = Snapshot.objects.filter(volume__in=_volumes()).order_by("created_at")
+    later = [one.at for one in listed if one.is_site(chosen.tags.site) and one.at > chosen.at]
+    return {row.volume_id: row for row in (rows.filter(created_at__lt=min(later)) if later else rows)}
+
+
+def volumes_restore(
+    restic: Restic, home: Home, snapshots: Mapping[int | None, Snapshot], progress: Callable[[str], None]
+) -> list[Restored]:
+    """Restore the volumes that the home lacks. One that fails does not hold up the others."""
+    found = []
+    for volume in _volumes().select_related("owner"):
+        folder, snapshot = folder_of(home.root, volume.folder, volume.name), snapshots.get(volume.pk)
+        if os.path.lexists(folder):
+            state, detail = "kept", "the home has its files, and they stay"
+        elif snapshot is None:
+            state, detail = "left_out", "it is not restored, and its deployments wait for it"
+        else:
+            progress(f"restoring the volume {volume.name}")
+            state, detail = "restored", f"as of {snapshot.created_at:%Y-%m-%d %H:%M} UTC"
+            try:
+                folder.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+                snapshot_restore(restic, snapshot, folder)
+            except Refusal as refusal:
+                state, detail = "failed", refusal.detail
+        found.append(Restored(name=volume.name, owner=str(volume.owner or ""), state=state, detail=detail))
+    return found
+
+
+def _volumes() -> QuerySet[Volume]:
+    """Return the volumes of the host node. Names with a dot hold uploads and caches."""
+    rows = Volume.objects.filter(node=host_node(), delete_wanted=False, incoming_at=None)
+    return rows.exclude(name__startswith=".")

@@ -1,0 +1,80 @@
+"""The places from which `restore` takes a site: a file, or a repository. Both are read before Django is set up."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import IO, Any, Protocol
+
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from dmsweb.backup import archive
+from dmsweb.home import Home
+from node.backup.rules.location import Location
+from node.backup.rules.snapshots import Stored, site_snapshot
+from workers.backup.restic import Restic
+
+
+class Source(Protocol):
+    """A backup of a site."""
+
+    def unpack(self, staged: Path) -> dict[str, Any]:
+        """Check the site's files, write them below `staged`, and return their manifest."""
+
+    def complete(self, home: Home, manifest: dict[str, Any], progress: Callable[[str], None]) -> None:
+        """Add what needs the site's rows, which are loaded by now, and note it in the manifest."""
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A file that `dms backup` wrote; None is the standard input."""
+
+    path: Path | None
+
+    def unpack(self, staged: Path) -> dict[str, Any]:
+        """Extract the archive."""
+        if self.path is None:
+            return archive.read(sys.stdin.buffer, staged)
+        try:
+            file: IO[bytes] = self.path.open("rb")
+        except OSError as error:
+            hint = f"give a file that {DMS} backup wrote, or the address of a repository"
+            raise Refusal("not_found", f"{self.path}: {error.strerror}", status=404, hint=hint) from None
+        with file:
+            return archive.read(file, staged)
+
+    def complete(self, home: Home, manifest: dict[str, Any], progress: Callable[[str], None]) -> None:
+        """Add nothing, because a file has no volumes."""
+
+
+@dataclass(slots=True)
+class Repository:
+    """The site's snapshot in a repository: the one whose id begins with `wanted`, or the newest."""
+
+    location: Location
+    wanted: str = ""
+    with_volumes: bool = True
+    _opened: tuple[Restic, list[Stored], Stored] = field(init=False)
+
+    def unpack(self, staged: Path) -> dict[str, Any]:
+        """Restore the snapshot. Nothing is written to the repository."""
+        folder = staged / "work" / "backups"
+        restic = Restic(self.location, folder / "restic", locks=False)
+        restic.identity()
+        listed = restic.snapshots()
+        chosen = site_snapshot(listed, self.wanted)
+        self._opened = (restic, listed, chosen)
+        restic.restore(chosen.id, folder)
+        return archive.read_folder(folder / archive.TOP, staged) | {"snapshot": chosen.id}
+
+    def complete(self, home: Home, manifest: dict[str, Any], progress: Callable[[str], None]) -> None:
+        """Restore the volumes of the host node, and let its workloads start again."""
+        from dmsweb.backup import revival
+
+        restic, listed, chosen = self._opened
+        revival.repository_adopt(restic, listed, chosen)
+        revival.workloads_end()
+        snapshots = revival.volume_snapshots(listed, chosen) if self.with_volumes else {}
+        manifest["volumes"] = revival.volumes_restore(restic, home, snapshots, progress)

@@ -1,0 +1,83 @@
+"""The form that sets up backups. The behavior checks the values."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django import forms
+from django.http import QueryDict
+
+from node.backup.messages import BackupSettings, BackupSettingsRequest
+from node.backup.models import BackupRepository
+from node.backup.settings import NIGHTLY, TIMES
+from node.pages.forms import BehaviorForm
+
+PLAIN: Final = {"autocomplete": "off", "autocapitalize": "off", "spellcheck": "false"}
+# The groups of fields that most sites leave empty.
+FOLDED: Final = {
+    "For S3": ("access_key", "secret_key", "region"),
+    "For SFTP": ("ssh_key", "host_key"),
+    "For a repository that exists": ("key",),
+}
+
+
+def _text(label: str, hint: str = "", example: str = "") -> forms.CharField:
+    widget = forms.TextInput(PLAIN | {"placeholder": example})
+    return forms.CharField(label=label, help_text=hint, required=False, widget=widget)
+
+
+def _secret(label: str, hint: str = "") -> forms.CharField:
+    widget = forms.PasswordInput({"autocomplete": "new-password"})
+    return forms.CharField(label=label, help_text=hint, required=False, widget=widget)
+
+
+class Unechoed(forms.Textarea):
+    """A secret of several lines, which a page never sends back."""
+
+    def format_value(self, value: Any) -> None:
+        """Show nothing."""
+
+
+class BackupForm(BehaviorForm):
+    """The place and the times of backups. An empty credential keeps the stored one."""
+
+    address = _text(
+        "Address",
+        "A folder on another disk, s3:https://HOST/BUCKET or sftp://USER@HOST/FOLDER.",
+        "/mnt/backups/dms",
+    )
+    access_key = _text("Access key")
+    secret_key = _secret("Secret key")
+    region = _text("Region", "Most servers need none.")
+    ssh_key = forms.CharField(
+        label="Private SSH key",
+        help_text="It must have no passphrase, and the server must admit it.",
+        required=False,
+        widget=Unechoed(PLAIN | {"rows": "3"}),
+    )
+    host_key = _text(
+        "Public key of the server",
+        "The line in its /etc/ssh/ssh_host_ed25519_key.pub. The site believes no other key.",
+        "ssh-ed25519 AAAA…",
+    )
+    key = _secret("Key of the repository", "A new repository needs none: the site makes its key.")
+    schedule = _text("Schedule", "A cron line, or as in “every 6h”. Empty: only on request.")
+    time_zone = _text("Time zone", example="Europe/Berlin")
+    keep_daily = forms.IntegerField(label="Days to keep", min_value=0, max_value=1000)
+    keep_weekly = forms.IntegerField(label="Weeks to keep", min_value=0, max_value=1000)
+    keep_monthly = forms.IntegerField(label="Months to keep", min_value=0, max_value=1000)
+
+    def __init__(self, present: BackupSettings | None, data: QueryDict | None = None) -> None:
+        values = present or BackupRepository(schedule=NIGHTLY)
+        super().__init__(data, initial={name: getattr(values, name) for name in ("address", *TIMES)})
+
+    def folded(self) -> list[tuple[str, list[forms.BoundField], bool]]:
+        """Return each folded group with its title, and whether it is open because it has a value or a fault."""
+        groups = [(title, [self[name] for name in names]) for title, names in FOLDED.items()]
+        return [(title, some, any(one.errors or one.value() for one in some)) for title, some in groups]
+
+    def payload(self) -> dict[str, Any]:
+        """Return the request. It leaves out an unchanged address, so the times can change while the server is down."""
+        members = BackupSettingsRequest.model_fields
+        named = (name for name in self.fields if name in TIMES or name in self.changed_data)
+        return {str(members[name].alias): self.cleaned_data[name] for name in named}

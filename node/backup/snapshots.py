@@ -1,0 +1,78 @@
+"""Keeps the rows of snapshots equal to the repository, and chooses those that the keep rules delete."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+from typing import Final
+
+from django.db import transaction
+
+from capabilities.models import Identity
+from capabilities.rules.numbers import NUMBERS
+from node.backup.models import BackupRepository, Snapshot
+from node.backup.rules.keeping import Keep, kept
+from node.backup.rules.snapshots import Stored
+from node.backup.services import site_did
+from node.models import Node, Volume
+from node.periodic.rules import zone_named
+
+# restic 0.14 tells only so much of a new snapshot's id.
+SHORT: Final = 8
+
+
+@transaction.atomic
+def snapshots_compare(listed: Sequence[Stored], *, listed_at: datetime) -> int:
+    """Give each snapshot of this site a row. Delete the rows whose snapshot is gone, and return how many.
+
+    Rows are missing after a restore, and when a worker was killed right after restic's end.
+    """
+    site = site_did()
+    unknown = {one.id[:SHORT]: one for one in listed if one.tags.site == site}
+    gone = 0
+    for row in Snapshot.objects.only("restic_id", "created_at"):
+        if unknown.pop(row.restic_id[:SHORT], None) is None and row.created_at < listed_at:
+            row.delete()
+            gone += 1
+    Snapshot.objects.bulk_create(
+        _row(one) for one in unknown.values() if one.tags.reason in Snapshot.Reason.values
+    )
+    return gone
+
+
+def _row(stored: Stored) -> Snapshot:
+    tags = stored.tags
+    row = Snapshot(restic_id=stored.id, root=stored.root, reason=tags.reason, created_at=stored.at)
+    if tags.name:
+        row.folder, row.name = tags.folder, tags.name
+        row.node = Node.known.filter(pk=tags.node).first()
+        row.owner = Identity.objects.filter(did=tags.owner).first()
+        # A younger volume only has the name of the one that was saved.
+        same = Volume.objects.filter(node=row.node, folder=tags.folder, name=tags.name)
+        row.volume = same.filter(created_at__lte=stored.at).first()
+    return row
+
+
+@transaction.atomic
+def snapshots_expire(repository: BackupRepository, listed: Sequence[Stored], *, now: datetime) -> list[str]:
+    """Delete the rows that the keep rules drop, and return the snapshots that restic must forget.
+
+    Among them are unfinished ones, such as the first pass over a volume, which a killed worker has left.
+    """
+    recent = timedelta(seconds=NUMBERS.backup_recent_s)
+    keep = Keep(repository.keep_daily, repository.keep_weekly, repository.keep_monthly, recent)
+    series: defaultdict[object, list[Snapshot]] = defaultdict(list)
+    for row in Snapshot.objects.all():
+        # A new volume with the name of a deleted one must not push that one's snapshots out.
+        series[row.volume_id or (row.node_id, row.folder, row.name)].append(row)
+    dropped: list[str] = []
+    for rows in series.values():
+        times, ended = [row.created_at for row in rows], bool(rows[0].name and not rows[0].volume_id)
+        staying = kept(times, keep, now=now, zone=zone_named(repository.time_zone), ended=ended)
+        for row in (row for row in rows if row.created_at not in staying):
+            dropped.append(row.restic_id)
+            row.delete()
+    site, before = site_did(), now - timedelta(seconds=NUMBERS.backup_step_s)
+    own = (one for one in listed if one.tags.site == site and one.at < before)
+    return dropped + [one.id for one in own if one.tags.reason not in Snapshot.Reason.values]

@@ -1,0 +1,13 @@
+"""The people of the unit tests, with a real restic."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.support.require import require
+from tests.unit.dmsweb.conftest import people as people  # noqa: PLC0414
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _restic():
+    require("restic")
