@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.db import DatabaseError
 
 from capabilities.rules.numbers import NUMBERS
@@ -235,3 +236,20 @@ def test_with_nothing_to_check_it_rests_until_something_starts() -> None:
     assert bench.turn(5) == 0
     bench.alarm.rows()
     assert bench.turn() == 1
+
+
+def test_failures_during_the_pause_for_a_backup_do_not_count() -> None:
+    bench = Bench()
+    bench.turn()
+    bench.engine.code = 1
+    (mark := settings.DMS_HOME.path("work", "paused", bench.row.execution_id)).parent.mkdir(
+        parents=True, exist_ok=True
+    )
+    mark.touch()
+    try:
+        assert [bench.turn(10) for _ in range(3)] == [1] * 3
+    finally:
+        mark.unlink()
+    assert (bench.row.health, bench.row.health_failures, bench.engine.killed) == ("healthy", 0, [])
+    bench.turn(10)
+    assert bench.row.health_failures == 1
