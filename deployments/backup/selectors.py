@@ -16,7 +16,7 @@ from deployments.ensemble.model import BackupSpec
 from deployments.formats.bundle import CACHES_VOLUME, FILES_VOLUME
 from deployments.models import Allocation, VolumeBackup
 from deployments.transfer.services import demand_able, why_not_copied
-from deployments.version.selectors import readable
+from deployments.version.selectors import readable, wanted_in
 from deployments.volume.selectors import mounted_by
 from node.backup.models import Snapshot
 from node.models import Volume
@@ -52,13 +52,18 @@ def _writers(volume: Volume, keys: list[str]) -> Iterator[Writer]:
         paths = (
             [one.mount_destination for one in items if not one.read_only] if items else [volume.destination]
         )
-        # The version has the present wishes: a change of them replaces no instance.
-        ensemble = readable(row.version_id)
-        spec = ensemble.allocations.get(row.name) if ensemble else None
         if paths:
-            yield Writer(
-                row, (spec and spec.backup) or BackupSpec(), frozenset(map(posixpath.normpath, paths))
-            )
+            yield Writer(row, _wishes_of(row), frozenset(map(posixpath.normpath, paths)))
+
+
+def _wishes_of(row: Allocation) -> BackupSpec:
+    """Return the member `backup` of the wanted version, unless that replaces this instance. A change of it does not."""
+    own, wanted = (
+        wanted_in(key).get(row.name) if readable(key) else None
+        for key in (row.version_id, row.deployment.version_id)
+    )
+    chosen = wanted if own and wanted and own.hash == wanted.hash else own
+    return (chosen and chosen.spec.backup) or BackupSpec()
 
 
 def volumes_written_by(allocations: Sequence[Allocation]) -> list[Volume]:

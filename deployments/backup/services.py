@@ -83,7 +83,7 @@ def restore_open(
     name, target = name or snapshot.name, target or snapshot.node
     if target is None or target.left_at:
         text = f"the machine that had the volume {snapshot.name} has left"
-        raise Refusal("node_gone", text, status=409, hint="name another one with --to")
+        raise Refusal("node_gone", text, status=409, hint="restore it to another machine")
     with transaction.atomic():
         # The transfers of one owner are opened in turn.
         owner = Identity.objects.select_for_update(no_key=True).filter(pk=snapshot.owner_id or 0).first()
@@ -114,7 +114,7 @@ def restore_open(
 
 def _demand_name(there: Volume | None, *, replace: bool) -> None:
     if there and not (replace or there.missing_at or there.incoming_at):
-        hint = "--replace puts the backup in its place, and --as NAME beside it"
+        hint = "ask to replace it, or restore the backup under another name"
         text = f"{there.node.name} has a volume called {there.name} already"
         raise Refusal("volume_exists", text, status=409, hint=hint)
     if there and not there.missing_at:
@@ -126,9 +126,7 @@ def file_target(node: Node, owner: Identity, name: str, *, replace: bool) -> Vol
     volume = volume_at(node, owner, name)
     if volume is None or volume.missing_at or volume.incoming_at or volume.disputed:
         text = f"{node.name} has no volume called {name} that could take the file"
-        raise Refusal(
-            "gone", text, status=409, hint="restore the whole volume, or name another one with --as"
-        )
+        raise Refusal("gone", text, status=409, hint="restore the whole volume, or name another one")
     if replace:
         _demand_unwritten(volume)
     return volume

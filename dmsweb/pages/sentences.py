@@ -166,7 +166,7 @@ PHRASES: Final[dict[str, Phrase]] = {
     "/dms/node/volume/assign": "give the volume {Name:volume} to {To}",
     "/dms/node/volume/backup": "back up the volume {Name:volume}",
     "/dms/node/volume/backup/choose": "choose whether the site's backups have the volume {Name:volume}",
-    "/dms/node/volume/backup/deployment": "back up the volumes of {ID:deployment}",
+    "/dms/node/volume/backup/deployment": "back up the volumes of {Deployment:deployment}",
     "/dms/node/volume/copy": "copy the volume {Name:volume}[ to {To}][ as {As}]",
     "/dms/node/volume/copy/cancel": "cancel copy {ID} of a volume",
     "/dms/node/volume/delete": "delete the volume {Name:volume}",

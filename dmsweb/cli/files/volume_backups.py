@@ -20,6 +20,11 @@ SAVE: Final = "/dms/node/volume/backup"
 LIST: Final = "/dms/node/volume/list/backups"
 RESTORE: Final = "/dms/node/volume/restore"
 REASONS: Final = {"schedule": "with the site", "request": "on request", "change": "before a change"}
+# The site's hints also serve its pages, so they name no options.
+OPTIONS: Final = {
+    "volume_exists": "--replace puts the backup in its place, and --as NAME beside it",
+    "node_gone": "--to MACHINE names another one",
+}
 MOST: Final = 1_000
 
 
@@ -138,7 +143,11 @@ def restore(session: Session, name: str, number: int | None, replace: bool, wait
     """Invoke /dms/node/volume/restore, then read the progress with /dms/node/volume/copy/list."""
     chosen = _chosen(session.call(LIST, {"Name": name, "Limit": MOST})["Backups"], name, number)
     given = {key: value for key, value in where.items() if value}
-    item = session.call(RESTORE, {"Backup": chosen["ID"], "Replace": replace, **given})
+    try:
+        item = session.call(RESTORE, {"Backup": chosen["ID"], "Replace": replace, **given})
+    except Refusal as refusal:
+        refusal.hint = OPTIONS.get(refusal.code, refusal.hint)
+        raise
     if wait:
         item = copied(session, item)
     what = (f"{item['File']} in " if item["File"] else "") + f"{item['Name']} on {item['Node']}"

@@ -171,7 +171,7 @@ def test_a_restore_is_refused_to_others_beyond_the_quota_and_while_the_volume_is
     refused("not_found", site, "restore", site.bob, Backup=number, As="mine")
     refused("not_found", site, "restore/files", site.bob, Backup=number)
     assert site.ask("list/backups", site.bob)["Total"] == 0
-    assert "--as" in refused("volume_exists", site, "restore", Backup=number)
+    assert "another name" in refused("volume_exists", site, "restore", Backup=number)
     refused("gone", site, "restore", Backup=number, As="none", File="notes")
     allocation = site.mounting("data")
     for asked in ({}, {"File": "notes"}):

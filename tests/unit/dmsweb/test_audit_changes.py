@@ -71,6 +71,7 @@ NOT_RECORDED = {
         "subnet",
         "subnetclient",
         "visit",
+        "volumebackup",
         "webaddress",
     },
     "accounts": {"devicelogin", "loginlink"},

@@ -31,6 +31,7 @@ from workers.backup.volumes import owners
 from workers.backup.volumes.mirror import room_here
 from workers.backup.volumes.running import Running
 from workers.browse.tree import Fault
+from workers.executors.base import ExecutorError
 from workers.transfer.ends import Ends, plain
 from workers.transfer.here import program_on
 from workers.transfer.known import Known
@@ -76,14 +77,14 @@ class Fetched:
 def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
     """Make the new folder `folder` of a snapshot, with owners and modes. It needs no running site. Raises Refusal."""
     place = folder.with_name(f".restoring-{folder.name}")
+    # Without root, a folder of another user can be renamed only within its own folder.
+    whole = folder.with_name(f".restored-{uuid.uuid4().hex}")
     _remove(place)
     try:
         fetched = Fetched(restic, snapshot, place)
         if not fetched.owners:
             fetched.folder.rename(folder)
             return
-        # Without root, a folder of another user can be renamed only within its own folder.
-        whole = folder.with_name(f".restored-{uuid.uuid4().hex}")
         whole.mkdir()
         told = {"room": (1 << 62, ""), "counted": 0}
         receiver = partial(program_on, {"root": whole}, Command(files="receive", argv=("/",)), told)
@@ -94,7 +95,8 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
             work.turned = partial(owners.as_noted, fetched.owners)
             work.run(last=True)
         whole.rename(folder)
-    except (Fault, OSError) as fault:
+    except (Fault, OSError, ExecutorError) as fault:
+        remove_folder(whole)
         raise Refusal(
             "not_restored", f"the volume {folder.name} was not restored: {fault}", status=409
         ) from None
