@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
-from tests.e2e.working import IMAGE, images_brought, leave_nothing, reached
+from tests.e2e.working import IMAGE, images_brought, kill, leave_nothing, reached
 from tests.support.git_server import git, serving
 from tests.support.require import require
 from tests.support.services import wait_for
@@ -60,6 +60,7 @@ def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) 
         assert curl(address).endswith(" 404")
         commit(folder, "third")
         assert curl(renewed).endswith(" 202")
+        kill(site, "worker")  # the call is a row, which the next worker finds
         expect(page.locator("#hook")).to_contain_text("version 3", timeout=120_000)
         assert curl(renewed).endswith(" 202")
         expect(page.locator("#hook")).to_contain_text("No change", timeout=120_000)
