@@ -11,7 +11,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from deployments.schedule.entries import entries_of
 from deployments.schedule.messages import ScheduleEntry
-from deployments.schedule.selectors import LONG, schedules_visible_to
+from deployments.schedule.selectors import schedules_listed_for
 from node.pages.stored import SEARCH_MAX
 
 LINES_MAX: Final = 10
@@ -22,8 +22,8 @@ def schedule_lines(identity: Identity, asked: Mapping[str, str]) -> tuple[list[S
     if asked.get("status") or asked.get("site") == "jobs" or asked.get("page", "1") != "1":
         return [], False
     search, owner = (asked.get(key, "").strip()[:SEARCH_MAX] for key in ("q", "owner"))
-    rows = schedules_visible_to(identity).filter(service=None, name__icontains=search)
+    rows = schedules_listed_for(identity).filter(service=None, name__icontains=search)
     if owner:
         rows = rows.filter(Q(owner__name__icontains=owner) | Q(owner__did=owner))
-    found = list(rows.defer(*LONG).order_by("-created_at")[: LINES_MAX + 1])
+    found = list(rows.order_by("-created_at")[: LINES_MAX + 1])
     return entries_of(found[:LINES_MAX], timezone.now()), len(found) > LINES_MAX

@@ -6,7 +6,7 @@ from deployments.models import Schedule
 from deployments.schedule import messages, services
 from deployments.schedule.draft import draft_of
 from deployments.schedule.entries import ALL_RUNS, entries_of, run_entry
-from deployments.schedule.selectors import LONG, schedule_get, schedules_visible_to
+from deployments.schedule.selectors import schedule_get, schedules_listed_for
 from node.actors.registry import Call, behavior
 
 SCHEDULE = "/dms/node/deployment/schedule"
@@ -84,7 +84,7 @@ def schedule_delete(call: Call, request: messages.ScheduleRequest) -> messages.S
 @behavior(LIST, request=messages.ScheduleListRequest, response=messages.ScheduleListResponse)
 def schedule_list(call: Call, request: messages.ScheduleListRequest) -> messages.ScheduleListResponse:
     """List schedules and the hours of services, each with its next times and its last results."""
-    rows = schedules_visible_to(call.invoker).defer(*LONG)
+    rows = schedules_listed_for(call.invoker)
     page = list(rows[request.offset : request.offset + request.limit])
     return messages.ScheduleListResponse(schedules=entries_of(page, call.now), total=rows.count())
 

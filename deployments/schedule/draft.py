@@ -60,10 +60,11 @@ def draft_of(owner: Identity, node: Node, asked: ScheduleSetRequest, *, source: 
     if one_off and not asked.name:
         name = f"{(one_off.id or name)[:30]}-{one_off.service}"[:NAME_MAX]
     old = own_called(owner, name, replaces=asked.replace)
+    kept_team = old.team if old and asked.team is None else None
     schedule = Schedule(
         owner=owner,
         name=name,
-        team=own_team(owner, asked.team, path) if asked.team else old.team if old else None,
+        team=own_team(owner, asked.team, path) if asked.team else kept_team,
         machines=asked.machines or (old.machines if old else Machines.meant(None, source)),
         deadline_s=asked.deadline_s and deadline_seconds(asked.deadline_s),
         queue_s=asked.queue_s and queue_seconds(asked.queue_s),

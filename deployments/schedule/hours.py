@@ -15,6 +15,7 @@ from deployments.price.services import limit_of, total_of
 from deployments.rules import states
 from deployments.rules.states import RunState, UpdateState
 from deployments.schedule import checks
+from deployments.schedule.rules import CORRECTION
 from deployments.schedule.runs import locked, runs_prune
 from deployments.services.stop import stop_ask
 from node.periodic.hours import Hours
@@ -22,6 +23,7 @@ from node.periodic.hours import Hours
 # A version that comes outside the hours runs for so long, so that its author sees whether it works.
 TRIAL: Final = timedelta(minutes=1)
 AGAIN: Final = timedelta(minutes=1)
+AWAIT_A_PERSON: Final = (UpdateState.PAUSED, UpdateState.HALTED)
 
 
 def hours_keep(key: str, service_id: str, now: datetime) -> None:
@@ -30,7 +32,7 @@ def hours_keep(key: str, service_id: str, now: datetime) -> None:
         service, schedule = deployment_locked(service_id), locked(key)
         if service is None or schedule is None or schedule.paused:
             return
-        if schedule.reckoned_at <= now < schedule.next_at:
+        if now < schedule.next_at and schedule.reckoned_at <= now + CORRECTION:
             return
         if not schedule.agreed_limit:  # its version is new, and its author has just agreed to the price
             schedule.agreed_limit = str(limit_of(schedule.owner) or "none")
@@ -49,7 +51,7 @@ def _close(schedule: Schedule, service: Deployment, now: datetime) -> bool:
     """Stop the service; return False if that has to wait for a new version."""
     if service.stopping or service.status in states.TERMINAL:
         return True
-    updating = service.update is not None and service.update.state != UpdateState.PAUSED
+    updating = service.update is not None and service.update.state not in AWAIT_A_PERSON
     if service.queued_at is None and (
         updating or service.running_at is None or now < service.running_at + TRIAL
     ):

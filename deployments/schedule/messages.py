@@ -51,7 +51,12 @@ class ScheduleSetRequest(Times):
     one_off: OneOff | None = Field(None, alias="OneOff")
     name: str = Field("", alias="Name", max_length=NAME_MAX, description="Default: as for a deployment.")
     replace: bool = Field(False, alias="Replace", description="Change your schedule of this name, if any.")
-    team: str = Field("", alias="Team", max_length=130, description="ORGANISATION/TEAM. Default: as it is.")
+    team: str | None = Field(
+        None,
+        alias="Team",
+        max_length=130,
+        description="ORGANISATION/TEAM, or empty for none. Default: as it is.",
+    )
     machines: Machines | None = Field(
         None, alias="Machines", description=f"{MACHINES_SAYS} Default: as it is."
     )

@@ -18,7 +18,6 @@ from deployments.models import Deployment, Schedule, ScheduleRun
 from deployments.rules import states
 from deployments.selectors import lacks_on, visible_to
 
-LONG = ("source", "ensemble", "one_off")
 _RUN_READS = ("status", "outcome", "reason", "queued_at", "running_at", "completed_at", "delete_wanted")
 
 
@@ -34,6 +33,12 @@ def schedules_visible_to(identity: Identity) -> QuerySet[Schedule]:
     return Schedule.objects.filter(plain | Q(service__in=with_hours)).select_related(
         "owner", "team__organisation"
     )
+
+
+def schedules_listed_for(identity: Identity) -> QuerySet[Schedule]:
+    """Return those that lists show, without their long columns. Hours that will start nothing are left out."""
+    over = Q(service__status__in=states.TERMINAL, resting=False)
+    return schedules_visible_to(identity).exclude(over).defer("source", "ensemble", "one_off")
 
 
 def schedule_get(identity: Identity, key: str, to: str) -> Schedule:

@@ -71,8 +71,10 @@ def own_called(owner: Identity, name: str, *, replaces: bool) -> Schedule | None
 @transaction.atomic
 def schedule_store(draft: Schedule, now: datetime, *, replaces: bool) -> Schedule:
     """Store a checked draft: as a new schedule, or in the one of its name, which keeps its runs and its pause."""
-    Identity.objects.select_for_update(no_key=True).get(pk=draft.owner_id)
     old = own_called(draft.owner, draft.name, replaces=replaces)
+    if old is None:  # two requests may ask for the same name, or for the last place
+        Identity.objects.select_for_update(no_key=True).get(pk=draft.owner_id)
+        old = own_called(draft.owner, draft.name, replaces=replaces)
     schedule = draft if old is None else _lock(old)
     for column in SET:
         setattr(schedule, column, getattr(draft, column))

@@ -17,7 +17,7 @@ from deployments.rules.states import RunState
 from deployments.schedule.behaviors import INFO, LIST, SCHEDULE
 from deployments.schedule.entries import ALL_RUNS, entries_of
 from deployments.schedule.rules import CHOICES, in_zone
-from deployments.schedule.selectors import LONG, lacks, schedules_visible_to
+from deployments.schedule.selectors import lacks, schedules_listed_for, schedules_visible_to
 from node.actors.invocation import may
 from node.pages.requests import demand, invoke, refusals_told
 from node.pages.stored import PAGE_ROWS
@@ -38,7 +38,7 @@ def schedule_list(request: HttpRequest) -> HttpResponse:
     """Show the schedules that the person may see."""
     demand(request, LIST)
     identity = identity_of(request)
-    page = Paginator(schedules_visible_to(identity).defer(*LONG), PAGE_ROWS).get_page(request.GET.get("page"))
+    page = Paginator(schedules_listed_for(identity), PAGE_ROWS).get_page(request.GET.get("page"))
     context = {
         "page": page,
         "schedules": entries_of(list(page.object_list), timezone.now()),

@@ -17,6 +17,7 @@ from django.views.decorators.http import require_safe
 from capabilities.caller import identity_of
 from capabilities.models import Identity
 from deployments.array.selectors import arrays_visible_to
+from deployments.schedule.selectors import schedules_listed_for
 from deployments.secret.selectors import secrets_visible_to
 from deployments.selectors import listed_for
 from deployments.volume.selectors import volumes_visible_to
@@ -94,6 +95,16 @@ def _things(identity: Identity, words: str) -> Iterator[Found]:
             for one in _best(arrays_visible_to(identity).select_related("owner"), words)
         ]
         yield Found("Arrays", "layout-grid", hits, reverse("deployments") + asked)
+        hits = [
+            Hit(
+                one.name,
+                reverse("schedule", args=[one.pk]),
+                whose(one.owner),
+                "paused" if one.paused else "scheduled",
+            )
+            for one in _best(schedules_listed_for(identity).filter(service=None), words)
+        ]
+        yield Found("Schedules", "calendar-time", hits, reverse("schedules"))
     if may(identity, "/dms/node/volume/list"):
         hits = [
             Hit(one.name, reverse("volume", args=[one.pk]), f"on {one.node.name}")

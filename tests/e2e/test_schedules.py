@@ -55,7 +55,24 @@ def test_apply_makes_and_changes_the_schedule_of_a_compose_file(site: Site, tmp_
     finished(site, "tidy")
     assert "second" in site.cli("logs", "tidy").stdout
     assert "Finished" in site.cli("schedule", "list").stdout
+    assert site.cli("ls").stdout.count("tidy") == 1
     site.cli("schedule", "delete", "tidy")
+
+
+@pytest.mark.long
+def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tmp_path: Path) -> None:
+    require("docker")
+    file = tmp_path / "compose.yaml"
+    web = f"image: {IMAGE}, command: [sleep, '600'], init: true, environment: [WHO=web], cpus: 0.1, mem_limit: 64m"
+    file.write_text(f"name: office\nx-dms: {{hours: '00:00-23:59'}}\nservices: {{web: {{{web}}}}}")
+    site.cli("deploy", "-f", str(file), "--wait")
+    assert "Daily 00:00-23:59 (UTC)" in site.cli("schedule", "show", "office").stdout
+    site.cli("run", "--service", "web", "-f", str(file), "--every", "10s", "--", "sh", "-c", "echo as $WHO")
+    [run, *_] = finished(site, "office-web")
+    site.cli("schedule", "pause", "office-web")
+    assert "as web" in site.cli("logs", run["EnsembleID"]).stdout
+    site.cli("schedule", "delete", "office-web")
+    site.cli("rm", "-f", "office")
 
 
 @pytest.mark.long

@@ -265,7 +265,7 @@ def _schedule(request: HttpRequest, payload: dict[str, object], many: Many) -> H
         hint = 'empty the fields of "Array" or of "Schedule"'
         raise Refusal("invalid_array", "an array cannot have a schedule", status=422, hint=hint)
     del payload["Queue"]  # every run waits for room
-    answer = invoke(request, SCHEDULE_SET, payload)
+    answer = invoke(request, SCHEDULE_SET, {"Machines": Machines.ACCEPTED} | payload)
     for warning in answer["Warnings"]:
         messages.warning(request, warning)
     return redirect("schedule", answer["Schedule"]["ID"])

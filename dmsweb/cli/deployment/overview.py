@@ -14,6 +14,7 @@ from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.show import where
+from dmsweb.cli.run.schedule_lines import SCHEDULES, schedules_table
 from node.machine.rules.quantities import show_bytes
 from node.pages.rules.states import deployment_word
 
@@ -62,12 +63,13 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
         return
     page = session.get("/deployments/", limit=NEWEST if ended else MOST, **asked)
     arrays = [] if session.json else _arrays(session, ended=ended)
+    schedules = [] if session.json else _schedules(session)
 
     def people(out: Output) -> None:
         rows = [[cells[name] for name in columns] for cells in map(cells_of, page["items"])]
         if rows:
             out.listing(table(columns, rows))
-        elif not arrays:
+        elif not (arrays or schedules):
             out.line("no deployments" if ended else f"nothing runs; {DMS} ps --all lists what has ended")
         if len(rows) < page["total"]:
             out.line(f"{len(rows)} of {page['total']}; {DMS} get deployments --offset {len(rows)} goes on")
@@ -75,6 +77,10 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
             if rows:
                 out.line()
             out.listing(arrays_table(arrays))
+        if schedules:
+            if rows or arrays:
+                out.line()
+            out.listing(schedules_table(schedules))
 
     session.show(page, people)
 
@@ -83,6 +89,14 @@ def _arrays(session: Session, *, ended: bool) -> list[Item]:
     """Return the newest arrays. Sites of earlier releases have none, and some tokens may not list them."""
     try:
         return list(session.call(LIST, {"Running": not ended, "Limit": NEWEST})["Arrays"])
+    except Refusal:
+        return []
+
+
+def _schedules(session: Session) -> list[Item]:
+    """Return the schedules, whose runs are in no list. Some sites and tokens have none, as with arrays."""
+    try:
+        return [one for one in session.call(SCHEDULES, {"Limit": NEWEST})["Schedules"] if not one["Service"]]
     except Refusal:
         return []
 

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from datetime import datetime
 from functools import wraps
 from typing import Any
-from zoneinfo import ZoneInfo
 
 import click
 
@@ -16,6 +14,7 @@ from dmsweb.cli.accounts.price import call_agreed
 from dmsweb.cli.change.differences import difference_lines
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
+from dmsweb.cli.run.schedule_lines import SCHEDULES, local_time, next_time, schedules_table
 from node.pages.rules.formats import span
 from node.pages.rules.states import word_of
 
@@ -91,21 +90,9 @@ def schedule_set(session: Session, payload: Mapping[str, Any], *, yes: bool) -> 
     session.show(answer, people)
 
 
-def _local(text: str, found: Mapping[str, Any]) -> str:
-    return f"{datetime.fromisoformat(text).astimezone(ZoneInfo(found['TimeZone'])):%Y-%m-%d %H:%M:%S %Z}"
-
-
-def _next(found: Mapping[str, Any]) -> str:
-    return _local(found["Next"][0], found) if found["Next"] else "paused"
-
-
-def _results(found: Mapping[str, Any]) -> str:
-    return ", ".join(word_of(run["State"]) for run in found["Runs"][:3])
-
-
 def _tell_times(out: Output, found: Mapping[str, Any]) -> None:
     out.line(found["Words"])
-    out.line(f"next: {_next(found)}" if found["Next"] else "it is paused")
+    out.line(f"next: {next_time(found)}" if found["Next"] else "it is paused")
 
 
 @verb(
@@ -115,20 +102,9 @@ def _tell_times(out: Output, found: Mapping[str, Any]) -> None:
 )
 def listing(session: Session) -> None:
     """Invoke /dms/node/deployment/list/schedules."""
-    answer = session.whole("/dms/node/deployment/list/schedules", "Schedules")
-    rows = [
-        (
-            one["Name"],
-            one["Owner"],
-            one["Words"],
-            _next(one),
-            _results(one),
-        )
-        for one in answer["Schedules"]
-    ]
-    empty = f"no schedules; {DMS} run --every 1h IMAGE -- CMD makes one"
-    columns = ("NAME", "OWNER", "WHEN", "NEXT", "LAST, NEWEST FIRST")
-    session.show(answer, lambda out: out.table(table(columns, rows)) if rows else out.line(empty))
+    answer = session.whole(SCHEDULES, "Schedules")
+    found, empty = answer["Schedules"], f"no schedules; {DMS} run --every 1h IMAGE -- CMD makes one"
+    session.show(answer, lambda out: out.table(schedules_table(found)) if found else out.line(empty))
 
 
 @verb("show", help="Show a schedule: its next times, and its runs with their results.", group=schedule)
@@ -143,10 +119,10 @@ def show(session: Session, name: str) -> None:
             out.line(
                 f"if the last run still runs: {found['IfRunning']}; if the site was down: {found['IfMissed']}"
             )
-        out.line(f"next: {', '.join(_local(one, found) for one in found['Next'][:3]) or 'paused'}")
+        out.line(f"next: {', '.join(local_time(one, found) for one in found['Next'][:3]) or 'paused'}")
         rows = [
             (
-                _local(run["DueAt"], found),
+                local_time(run["DueAt"], found),
                 word_of(run["State"]),
                 span(run["Seconds"]) if "Seconds" in run else "",
                 run["EnsembleID"][:8],

@@ -35,6 +35,7 @@ def state_at(clock: Clock, moment: datetime | timedelta) -> str:
 def test_the_same_deployment_stops_and_starts_by_its_hours(office: Clock) -> None:
     moments = (FRIDAY_EVENING - SECOND, FRIDAY_EVENING, MONDAY_MORNING - SECOND)
     assert [state_at(office, moment) for moment in moments] == ["running", "stopped", "stopped"]
+    assert office.scene.ask("prune", All=True)["Total"] == 0
     assert list(startable_deployments()) == [office.scene.row]
     assert state_at(office, MONDAY_MORNING) == "running"
     assert (office.runs(), office.shown("shop")["Next"][0]) == (
@@ -54,6 +55,7 @@ def test_a_stop_by_hand_lasts(office: Clock, resting: bool) -> None:
     office.scene.ask("shutdown", ID="shop")
     office.at(FRIDAY_EVENING + MINUTE)
     assert state_at(office, MONDAY_MORNING) == "stopped"
+    assert office.scene.ask("list/schedules")["Total"] == 0
 
 
 def test_a_start_by_hand_lasts_until_the_hours_end_again(office: Clock) -> None:

@@ -1,0 +1,33 @@
+"""Prints schedules. `ps` does that, too, so this module loads no reader of ensembles."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from dmsweb.cli.common.output import Table, table
+from node.pages.rules.states import word_of
+
+SCHEDULES = "/dms/node/deployment/list/schedules"
+
+
+def local_time(text: str, found: Mapping[str, Any]) -> str:
+    """Return a time by the clock of the schedule's zone."""
+    return f"{datetime.fromisoformat(text).astimezone(ZoneInfo(found['TimeZone'])):%Y-%m-%d %H:%M:%S %Z}"
+
+
+def next_time(found: Mapping[str, Any]) -> str:
+    """Return when a schedule is due next."""
+    return local_time(found["Next"][0], found) if found["Next"] else "paused"
+
+
+def _results(found: Mapping[str, Any]) -> str:
+    return ", ".join(word_of(run["State"]) for run in found["Runs"][:3])
+
+
+def schedules_table(found: Sequence[Mapping[str, Any]]) -> Table:
+    """Return a line for each schedule."""
+    rows = [(one["Name"], one["Owner"], one["Words"], next_time(one), _results(one)) for one in found]
+    return table(("SCHEDULE", "OWNER", "WHEN", "NEXT", "LAST, NEWEST FIRST"), rows)

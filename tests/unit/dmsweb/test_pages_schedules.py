@@ -1,0 +1,55 @@
+"""Schedules in the form, the list and the search."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+
+from deployments.models import Deployment, Schedule
+from tests.unit.deployments import world
+
+pytestmark = pytest.mark.django_db(databases="__all__")
+TASK = world.ensemble({"hello": world.allocation()}, metadata={"name": "<b>nightly"})
+
+
+def test_the_form_makes_a_schedule_and_opens_it_again_to_replace_it(people):
+    client, text = people.client("bob"), json.dumps(TASK | {"schedule": "@daily"})
+    made = client.post("/deployments/new/", {"source": text}, follow=True)
+    row = Schedule.objects.get()
+    assert "At 00:00 every day (UTC)" in made.content.decode()
+    assert "<b>nightly" not in made.content.decode()
+    again = client.post("/deployments/new/", {"source": text})
+    assert (again.status_code, "Replace my schedule" in again.content.decode()) == (409, True)
+    options = client.get(f"/deployments/new/?schedule={row.pk}").context["options"]
+    assert (options.replace, options.when) == (True, "")
+    client.post("/deployments/new/", {"source": text, "replace": "1", "when": "every 2h"})
+    assert client.get(f"/deployments/new/?schedule={row.pk}").context["options"].when == "every 2h"
+    assert people.client("charlie").get(f"/deployments/new/?schedule={row.pk}").status_code == 404
+    assert f"/schedules/{row.pk}/" in client.get("/search/?q=nightly").content.decode()
+
+
+def test_the_list_has_one_line_for_each_schedule_at_a_constant_number_of_queries(people):
+    client, counts = people.client("bob"), []
+    for name in ("one", "two", "three"):
+        client.post("/deployments/new/", {"source": json.dumps(TASK), "running": name, "when": "@daily"})
+        client.post(f"/schedules/{Schedule.objects.get(name=name).pk}/act/", {"act": "run"})
+        with CaptureQueriesContext(connection) as queries:
+            page = client.get("/deployments/").content.decode()
+        counts.append(len(queries))
+    assert (Deployment.objects.count(), page.count('<tr id="schedule-'), page.count('<tr id="row-')) == (
+        3,
+        3,
+        0,
+    )
+    assert counts[1] == counts[2]
+
+
+def test_the_page_of_a_service_leads_to_its_hours(people):
+    client = people.client("bob")
+    service = world.ensemble({"web": world.allocation("service")}, hours="mon-fri 08:00-18:00")
+    page = client.post("/deployments/new/", {"source": json.dumps(service)}, follow=True)
+    assert "Hours: Mon-Fri 08:00-18:00 (UTC)" in page.content.decode()
+    assert "runs in these hours" in client.get(f"/schedules/{Schedule.objects.get().pk}/").content.decode()
