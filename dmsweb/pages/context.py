@@ -13,7 +13,7 @@ from django.utils.functional import SimpleLazyObject
 from capabilities.caller import identity_of
 from dmsweb.pages.navigation import navigation
 from node.models import Node
-from node.notice.selectors import bell_of
+from node.notice.selectors import unread_of
 from node.selectors import own_site_name
 from node.workers.selectors import WITHOUT_WORKER, node_state
 
@@ -42,11 +42,16 @@ def site(request: HttpRequest) -> dict[str, Any]:
 
 
 def bar(request: HttpRequest) -> dict[str, Any]:
-    """Return the node and its state for the sidebar, and the bell."""
+    """Return the node and its state for the sidebar, and the number on the bell."""
     node = host_of(request)
     state = node_state(node)
-    bell = SimpleLazyObject(lambda: bell_of(identity_of(request)))
-    return {"bar_node": node, "bar_state": state, "no_worker": state in WITHOUT_WORKER, "bell": bell}
+    unread = unread_of(identity_of(request)).count()
+    return {
+        "bar_node": node,
+        "bar_state": state,
+        "no_worker": state in WITHOUT_WORKER,
+        "unread_notices": unread,
+    }
 
 
 def host_of(request: HttpRequest) -> Node | None:

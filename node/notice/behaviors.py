@@ -189,9 +189,8 @@ def _choices(person: Identity, kinds: list[Kind] | None) -> dict[Kind, bool]:
 @behavior(LIST, request=NoticeListRequest, response=NoticeListResponse)
 def notice_list(call: Call, request: NoticeListRequest) -> NoticeListResponse:
     """List the caller's notices, newest first."""
-    mine = selectors.notices_of(call.invoker)
-    unread = mine.filter(read_at=None)
-    rows = unread if request.unread else mine
+    unread = selectors.unread_of(call.invoker)
+    rows = unread if request.unread else selectors.notices_of(call.invoker)
     entries = [
         NoticeEntry(
             id=row.pk,
@@ -263,7 +262,7 @@ def channel_remove(call: Call, request: ChannelRequest) -> ChannelEntry:
 @behavior(f"{CHANNEL}/test", request=ChannelRequest, response=DeliveryEntry, changes=True)
 def channel_test(call: Call, request: ChannelRequest) -> DeliveryEntry:
     """Send a test through a channel. The log of deliveries gets its outcome."""
-    return _delivery(deliveries.test_send(channels.channel_get(call.invoker, request.name), call.now))
+    return _delivery(deliveries.send_test(channels.channel_get(call.invoker, request.name), call.now))
 
 
 @behavior(f"{DELIVERY}/list", request=DeliveryListRequest, response=DeliveryListResponse)

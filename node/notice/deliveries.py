@@ -136,7 +136,7 @@ def _store(row: Delivery, **values: object) -> None:
     changed(live_group(row.channel.owner_id))
 
 
-def test_send(channel: Channel, now: datetime) -> Delivery:
+def send_test(channel: Channel, now: datetime) -> Delivery:
     """Send a test through a channel. Raises Refusal if the channel cannot send."""
     if channel.way == Way.BELL:
         raise Refusal(

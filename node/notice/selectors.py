@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
-
-from django.db.models import Count, Q, QuerySet, Subquery
+from django.db.models import Max, Q, QuerySet
 from django.utils import timezone
 
 from capabilities.models import Identity, Token
@@ -14,8 +11,6 @@ from capabilities.services import authorize
 from capabilities.token.rules.chains import implies
 from node.notice.models import Delivery, Notice
 from node.notice.rules.kinds import ABOUT, LISTENS, OPERATES, Kind
-
-BELL_ROWS: Final = 6
 
 
 def operators() -> list[Identity]:
@@ -50,20 +45,16 @@ def deliveries_of(person: Identity) -> QuerySet[Delivery]:
     return Delivery.objects.filter(seen, channel__owner=person).select_related("channel", "notice")
 
 
-@dataclass(frozen=True, slots=True)
-class Bell:
-    """The newest notices of a person, and the number of all unread ones."""
-
-    notices: list[Notice]
-    unread: int
+def unread_of(person: Identity) -> QuerySet[Notice]:
+    """Return those of the person's notices that the bell counts."""
+    return notices_of(person).filter(read_at=None)
 
 
-def bell_of(person: Identity) -> Bell:
-    """Return the content of the bell. Every page shows it, so it takes one query."""
-    mine = notices_of(person)
-    unread = mine.filter(read_at=None).order_by().values("to").annotate(count=Count("pk")).values("count")
-    rows = list(mine.annotate(unread=Subquery(unread))[:BELL_ROWS])
-    return Bell(list(rows), (rows[0].unread or 0) if rows else 0)
+def last_deliveries(person: Identity) -> dict[str, Delivery]:
+    """Return the newest delivery of each of the person's channels, by the channel's name."""
+    mine = deliveries_of(person)
+    newest = mine.order_by().values("channel").annotate(last=Max("pk")).values("last")
+    return {row.channel.name: row for row in mine.filter(pk__in=newest)}
 
 
 def live_group(person_pk: int) -> str:

@@ -25,6 +25,7 @@ from node.wake import NETWORK, wake
 SWEEP: Final = "workers.notice.tasks.sweep"
 KEY_MAX: Final = 200
 TITLE_MAX: Final = 200
+PATH_MAX: Final = 500
 TEXT_MAX: Final = 2000
 
 
@@ -82,6 +83,7 @@ def _about(kind: Kind, key: str) -> QuerySet[Notice]:
 def _write(people: list[Identity], kind: Kind, key: str, title: str, text: str, path: str) -> None:
     # A title becomes a mail's subject, which has one line. PostgreSQL stores no NUL.
     title = shorten(title.replace("\0", ""), TITLE_MAX, placeholder="…")
+    path = path if len(path) <= PATH_MAX else ""
     text = text.replace("\0", "")[:TEXT_MAX]
     rows = [Notice(to=one, kind=kind, key=_stored(key), title=title, text=text, path=path) for one in people]
     bells = Channel.objects.filter(owner__in=people, way=Way.BELL)

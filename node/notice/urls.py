@@ -8,5 +8,6 @@ from node.notice import views
 
 urlpatterns = [
     path("", views.notices, name="notices"),
+    path("bell/", views.bell, name="bell"),
     path("channels/", views.channels, name="notice-channels"),
 ]

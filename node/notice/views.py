@@ -14,21 +14,22 @@ from django.utils import timezone
 from django.utils.http import url_has_allowed_host_and_scheme
 from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
-from django.views.decorators.http import require_http_methods
+from django.views.decorators.http import require_http_methods, require_safe
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
 from node.notice.behaviors import CHANNEL, DELIVERY, LIST, READ
 from node.notice.forms import ChannelForm
 from node.notice.rules.kinds import ABOUT, Kind, Way
-from node.notice.selectors import deliveries_of, notices_of
+from node.notice.selectors import deliveries_of, last_deliveries, notices_of, unread_of
 from node.notice.services import notices_read
 from node.pages.requests import demand, invoke, refusals_told
 
 PAGE_ROWS: Final = 25
+BELL_ROWS: Final = 6
 # The buttons beside a channel: the behavior, its further members, and what the next page says.
 BUTTONS: Final[dict[str, tuple[str, dict[str, bool], str]]] = {
-    "test": ("test", {}, "A test is on its way through {}. Its outcome appears under Deliveries."),
+    "test": ("test", {}, "A test is on its way through {}."),
     "on": ("set", {"On": True}, "The channel {} is on."),
     "off": ("set", {"On": False}, "The channel {} is off."),
     "remove": ("remove", {}, "The channel {} has been removed."),
@@ -44,9 +45,7 @@ def notices(request: HttpRequest) -> HttpResponse:
     if request.method == "GET":
         demand(request, LIST)
         page = Paginator(mine, PAGE_ROWS).get_page(request.GET.get("page"))
-        return render(
-            request, "notices/list.html", {"page": page, "unread": mine.filter(read_at=None).count()}
-        )
+        return render(request, "notices/list.html", {"page": page, "unread": unread_of(identity).count()})
     # A behavior would write a line into the audit log for each click.
     demand(request, READ)
     if opened := mine.filter(pk=_number(request, "open")).first():
@@ -56,6 +55,16 @@ def notices(request: HttpRequest) -> HttpResponse:
     notices_read(identity, mine.filter(pk__lte=_number(request, "until")), timezone.now())
     back = request.headers.get("Referer", "")
     return redirect(back if url_has_allowed_host_and_scheme(back, request.get_host()) else "notices")
+
+
+@require_safe
+@login_required
+def bell(request: HttpRequest) -> HttpResponse:
+    """Return the newest notices, which a page fetches when its bell is opened."""
+    demand(request, LIST)
+    identity = identity_of(request)
+    context = {"notices": list(notices_of(identity)[:BELL_ROWS]), "unread": unread_of(identity).exists()}
+    return render(request, "notices/newest.html", context)
 
 
 def _number(request: HttpRequest, name: str) -> int:
@@ -81,6 +90,7 @@ def channels(request: HttpRequest) -> HttpResponse:
     kinds = [(kind, ABOUT[Kind(kind)]) for kind in known["Kinds"]]
     context = {
         "channels": known["Channels"],
+        "last": last_deliveries(identity_of(request)),
         "groups": [
             ("Your work", [one for one in kinds if not one[1].operators]),
             ("This site", [one for one in kinds if one[1].operators]),

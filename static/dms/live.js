@@ -111,6 +111,14 @@ function changed(groups) {
   document.dispatchEvent(new CustomEvent("dms:changed", { detail: groups }));
 }
 
+// A part inside a closed menu is fetched, and kept up to date, from the moment when the menu is first opened.
+document.addEventListener("toggle", ({ target }) => {
+  for (const part of target.open ? target.querySelectorAll("[data-live-when-open]") : []) {
+    part.dataset.liveGroup = part.dataset.liveWhenOpen;
+    refresh(addressOf(part));
+  }
+}, true);
+
 function connect() {
   const scheme = window.location.protocol === "https:" ? "wss" : "ws";
   socket = new WebSocket(`${scheme}://${window.location.host}/ws/live/`);

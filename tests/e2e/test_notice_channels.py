@@ -66,13 +66,15 @@ def test_an_open_page_shows_a_new_notice_and_the_outcome_of_a_test(
     page.get_by_role("button", name="Add channel").click()
     secret = page.locator("#secret").inner_text()
     page.get_by_role("button", name="Test ci").click()
-    expect(page.locator("#deliveries")).to_contain_text("Delivered")
+    expect(page.locator("#channel-of-ci")).to_contain_text("Delivered")
     assert hooks.got[0].verified(secret)
 
     site.cli("run", "--detach", "--name", "doomed", "--cpu", "0.1", "dms.local/base:1", "false")
     expect(page.locator(".bell-count")).to_have_text("1")
     page.locator("#bell summary").click()
+    notice = page.locator("#bell").get_by_role("button", name="doomed")
+    expect(notice).to_be_visible()
     assert window.violations() == []
-    page.locator("#bell").get_by_role("button", name="doomed").click()
+    notice.click()
     expect(page.locator("#deployment-head")).to_contain_text("doomed")
     expect(page.locator(".bell-count")).to_have_count(0)

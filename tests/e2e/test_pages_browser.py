@@ -368,6 +368,7 @@ def test_every_page_is_accessible_and_fits(
         f"{node}onboard/",
         f"{node}capability/",
         "/account/tokens/",
+        "/notices/channels/",
         "/audit/",
         "/usage/?by=deployment",
         "/queue/",

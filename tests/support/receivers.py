@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
+import ssl
 import threading
 from dataclasses import dataclass
 from email import message_from_bytes, policy
@@ -42,7 +43,8 @@ class Posted:
 class Webhooks:
     """Answers with `status` and `headers`. While `slow` is set, it sends its answer a byte at a time, without end."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
+        self.tls = tls
         self.got: list[Posted] = []
         self.status, self.port, self.slow = 204, 0, False
         self.headers: dict[str, str] = {}
@@ -51,7 +53,7 @@ class Webhooks:
 
     @property
     def url(self) -> str:
-        return f"http://{HOST}:{self.port}/hook"
+        return f"http{'s' if self.tls else ''}://{HOST}:{self.port}/hook"
 
     def up(self) -> None:
         """Listen, on the same port as before."""
@@ -76,6 +78,8 @@ class Webhooks:
         self._down.clear()
         self._server = ThreadingHTTPServer((HOST, self.port), Handler)
         self.port = self._server.server_port
+        if self.tls:
+            self._server.socket = self.tls.wrap_socket(self._server.socket, server_side=True)
         threading.Thread(target=self._server.serve_forever, args=[0.02], daemon=True).start()
 
     def _trickle(self, link: socket.socket) -> None:

@@ -36,6 +36,9 @@ def send_webhook(target: Target, letter: Letter) -> Answer:
     if parts.username:
         login = unquote(f"{parts.username}:{parts.password or ''}").encode()
         headers["Authorization"] = f"Basic {base64.b64encode(login).decode()}"
+    # httpcore's own parser would drop the end of a path such as /hook;v=1.
+    path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+    url = httpcore.URL(scheme=parts.scheme, host=parts.hostname or "", port=parts.port, target=path)
     limit_s = NUMBERS.notice_timeout_s
     timeouts = dict.fromkeys(("connect", "read", "write"), limit_s)
     try:
@@ -46,7 +49,7 @@ def send_webhook(target: Target, letter: Letter) -> Answer:
             ) as pool,
             pool.stream(
                 "POST",
-                target.address,
+                url,
                 headers=list(headers.items()),
                 content=letter.payload(),
                 extensions={"timeout": timeouts, "trace": trace},

@@ -166,7 +166,7 @@ V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/
 D: POST:api/v1/transfers/(?P<pk>[/.]+)/cancel/ POST:api/v1/volumes/(?P<pk>[/.]+)/copy/
 V: api/v1/volumes/ api/v1/volumes/(?P<pk>[/.]+)/
 V: api/v1/tombstones/ api/v1/tombstones/(?P<pk>[/]+)/ audit/ bar/ deployments/
-V: notices/ POST:notices/ notices/channels/ POST:notices/channels/
+V: notices/ notices/bell/ POST:notices/ notices/channels/ POST:notices/channels/
 V: capabilities/ search/
 V: peers/messages/ peers/topology/ peers/topology/sites/
 V: peers/<int:pk>/ peers/<int:pk>/rtt/

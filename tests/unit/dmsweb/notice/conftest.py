@@ -54,7 +54,9 @@ def hooks(monkeypatch: pytest.MonkeyPatch) -> Iterator[Webhooks]:
 @pytest.fixture
 def secret(people: People, hooks: Webhooks) -> str:
     """The signing secret of bob's channel `ci`."""
-    return ask(people, "bob", "channel/add", Name="ci", SecretURL=f"{hooks.url}?key=hidden-token")["Secret"]
+    return ask(people, "bob", "channel/add", Name="ci", SecretURL=f"{hooks.url};v=1?key=hidden-token")[
+        "Secret"
+    ]
 
 
 @pytest.fixture

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import re
 
-from capabilities.services import remember
 from dmsweb.sockets.live import allowed_groups
 from node.models import Channel, Delivery, Notice
 from node.notice.rules.kinds import Kind
-from node.notice.selectors import bell_of, live_group
+from node.notice.selectors import live_group
 from node.notice.services import notify
 from tests.unit.dmsweb.notice.conftest import ask, tell, work
 
@@ -19,13 +18,11 @@ def count(client) -> str:
     return "".join(re.findall(r'class="bell-count"[^>]*>([^<]*)', client.get("/bar/").text))
 
 
-def test_the_bell_counts_a_persons_unread_notices_in_one_query(people, django_assert_num_queries):
+def test_the_bell_counts_a_persons_unread_notices_and_shows_the_newest(people):
     for number in range(30):
         tell(people, key=f"job{number}")
-    bob = remember(people.identity("bob"))
-    bell_of(bob)
-    with django_assert_num_queries(1):
-        assert bell_of(bob).unread == 30
+    newest = re.findall(r"job(\d+)", people.client("bob").get("/notices/bell/").text)
+    assert newest == ["29", "28", "27", "26", "25", "24"]
     assert (count(people.client("bob")), count(people.client("alice"))) == ("30", "")
     second = people.client("bob").get("/notices/?page=2").text
     assert "job0 has" in second and "job5 has" not in second

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import ssl
 import time
 from datetime import timedelta
 
@@ -16,11 +17,14 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from dmsweb.accounts.roles import role_assign
 from dmsweb.accounts.services import user_switch
+from dmsweb.home import Home
+from dmsweb.setup.certificate import certificate_ensure
 from node.models import Channel, Delivery, Notice
 from node.notice.deliveries import deliver_next, notices_route
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
 from node.workers.stopping import Interrupted
+from tests.support.receivers import HOST, Webhooks
 from tests.unit.dmsweb.notice.conftest import ask, tell, work
 from workers.files.web import ALLOWED_VARIABLE
 from workers.notice.sending import send
@@ -47,7 +51,7 @@ def test_the_library_of_the_specification_verifies_a_webhook(people, hooks, secr
         "web has failed",
         "Größe: 2",
     )
-    assert got.id == document["data"]["id"] and got.path == "/hook?key=hidden-token"
+    assert got.id == document["data"]["id"] and got.path == "/hook;v=1?key=hidden-token"
     assert log(people) == [("delivered", 1, "status 204")]
 
 
@@ -134,6 +138,26 @@ def test_an_answer_that_never_ends_is_cut(people, hooks, secret, monkeypatch):
     begun = time.monotonic()
     work()
     assert time.monotonic() - begun < 10 and log(people) == [("waiting", 1, "no valid answer within 0.4 s")]
+
+
+def test_https_needs_a_trusted_certificate_and_has_the_same_time_limit(people, tmp_path, monkeypatch):
+    certificate_ensure(Home(tmp_path))
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "tls/certificate.pem", tmp_path / "tls/key.pem")
+    monkeypatch.setenv(ALLOWED_VARIABLE, HOST)
+    with Webhooks(tls) as hooks:
+        ask(people, "bob", "channel/add", Name="ci", SecretURL=hooks.url)
+        tell(people)
+        work()
+        assert hooks.got == [] and "certificate verify failed" in log(people)[0][2]
+        monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "tls/certificate.pem"))
+        work(HOUR_S)
+        assert log(people) == [("delivered", 2, "status 204")]
+        monkeypatch.setitem(vars(NUMBERS), "notice_timeout_s", 1.0)
+        hooks.slow = True
+        tell(people, key="db")
+        work()
+        assert log(people)[0] == ("waiting", 1, "no valid answer within 1 s")
 
 
 def test_a_login_in_the_address_becomes_a_header(people, hooks):
