@@ -7,6 +7,7 @@ from typing import Final
 
 from django.db.models import Case, CharField, Count, Q, QuerySet, Value, When
 
+from deployments.array.rules.words import progress
 from deployments.models import Array
 from deployments.rules.outcomes import Outcome
 from deployments.rules.states import ArrayState, Status
@@ -48,10 +49,8 @@ class ArrayLine:
     @property
     def progress(self) -> str:
         """Its numbers in words."""
-        rest = (
-            f"{count:,} {state}" for state, count in self.counts.items() if state not in ("done", "waiting")
-        )
-        return ", ".join((f"{self.array.done:,} of {self.array.total:,} done", *rest))
+        it = self.array
+        return progress(it.total, done=it.done, failed=it.failed, cancelled=it.cancelled, running=it.running)
 
     @property
     def segments(self) -> list[Segment]:

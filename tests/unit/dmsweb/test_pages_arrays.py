@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
+import io
 import re
+import tarfile
 from datetime import timedelta
 from typing import Any
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 from django.utils import timezone
 
 from bench.array import LISTS
 from bench.crowd import add, add_array
-from deployments.models import Array, Deployment
+from deployments.models import Allocation, Array, Deployment
 from deployments.pages.arrays.lines import ArrayLine
 from dmsweb.sockets.live import allowed_groups
 from node.models import Node
 from node.outside import OUTSIDE
+from tests.unit.deployments import world
 from tests.unit.deployments.array.batch import Batch
 from tests.unit.dmsweb.test_pages_form import NEW, SUMMARY, fields
+from workers.log.storage import RESULTS, attempt_folder, keep_pieces
 
 
 @pytest.fixture(autouse=True)
@@ -156,6 +161,35 @@ def test_the_buttons_cancel_an_array_run_the_rest_again_and_delete_it(people):
     batch.finish()
     assert b"sweep is deleted" in bob.post(f"{page_of(batch)}delete/", follow=True).content
     assert bob.get(page_of(batch)).status_code == 404
+
+
+@pytest.mark.django_db(transaction=True, databases="__all__")  # another thread reads the archive
+def test_the_archive_has_the_logs_and_the_harmless_results_of_each_ended_task(people):
+    batch = batch_of(people, "0-2", Ensemble=world.ensemble({"main": world.allocation(results=["/out"])}))
+    batch.end(0)
+    batch.end(1, 3)
+    batch.turn()
+    row = Allocation.objects.get(deployment=batch.task(0).deployment_id)
+    long = b"a long log\n" * 100_000
+    keep_pieces(row, row.attempt, [[(1, 1, long), (2, 2, b"warned\n")]])
+    with tarfile.open(attempt_folder(row, row.attempt) / RESULTS, "w") as left:
+        for name in ("out/empty", "../../1/results/planted"):
+            left.addfile(tarfile.TarInfo(name))
+
+    async def read(answer: Any) -> bytes:
+        return b"".join([chunk async for chunk in answer])
+
+    whole = async_to_sync(read)(people.client("bob").get(f"{page_of(batch)}results/"))
+    with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
+        files = {one.name: archive.extractfile(one).read() for one in archive}
+    assert list(files) == [
+        "0/stdout.log",
+        "0/stderr.log",
+        "0/results/out/empty",
+        "1/stdout.log",
+        "1/stderr.log",
+    ]
+    assert (files["0/stdout.log"], files["0/stderr.log"]) == (long, b"warned\n")
 
 
 def test_only_those_who_see_an_array_hear_of_its_changes(people):
