@@ -207,6 +207,9 @@ class Allocation(Recorded, Leased):
         ]
         indexes = [
             models.Index(fields=["node", "status"], name="allocation_on_node"),
+            # Without these two, the end of each task would read all allocations that its node has ever had.
+            models.Index(fields=["deployment", "node"], name="allocation_of_part"),
+            models.Index(fields=["execution_id"], name="allocation_of_execution"),
             # These serve the lists of one person, of everybody, and of one status.
             models.Index(
                 fields=["owner", "-created_at", "id", "deployment", "status", "type", "executor", "current"],

@@ -223,6 +223,8 @@ class Deployment(Recorded):
                 condition=models.Q(delete_wanted=True),
                 name="deployment_deleted",
             ),
+            # For the queue and the sweeps of a node, which must not read its ended deployments.
+            models.Index(fields=["orchestrator", "status"], name="deployment_of_node"),
             # For lists of one status, and for the sweep over unfinished deployments.
             models.Index(
                 fields=[
