@@ -188,7 +188,7 @@ class Restic:
     ) -> Iterator[bytes]:
         leave_if_stopping()
         until = time.monotonic() + within_s
-        with self._command() as (command, variables), tempfile.TemporaryFile(dir=self.folder) as errors:
+        with self._command() as (command, variables, log), tempfile.TemporaryFile(dir=self.folder) as errors:
             with _started([*command, *arguments], variables, cwd or Path("/"), errors.fileno()) as process:
                 assert process.stdout is not None
                 waiting = select.poll()
@@ -202,7 +202,7 @@ class Restic:
                         break
                     yield chunk
             errors.seek(max(0, os.fstat(errors.fileno()).st_size - ERRORS_MAX))
-            said = errors.read().decode(errors="replace")
+            said = (errors.read() + (log.read_bytes() if log else b"")).decode(errors="replace")
         if late:
             raise refusal_of(f"{said}\nit timed out after {within_s:.0f} s", self.location)
         if unread is not None and process.returncode == INCOMPLETE:
@@ -212,8 +212,8 @@ class Restic:
             raise refusal_of(said, self.location)
 
     @contextmanager
-    def _command(self) -> Iterator[tuple[list[str], dict[str, str]]]:
-        """Yield the beginning of a command line, and its environment."""
+    def _command(self) -> Iterator[tuple[list[str], dict[str, str], Path | None]]:
+        """Yield the beginning of a command line, its environment, and the file with the errors of ssh."""
         given, address = self.location, self.location.checked()
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         command = [*self.wrap, _program("restic", "restic"), *([] if self.locks else ["--no-lock"])]
@@ -227,10 +227,11 @@ class Restic:
             variables |= {"AWS_ACCESS_KEY_ID": given.access_key, "AWS_SECRET_ACCESS_KEY": given.secret_key}
             variables |= {"AWS_DEFAULT_REGION": given.region}
         if address.kind is not Kind.SFTP:
-            yield command, variables
+            yield command, variables, None
             return
         with tempfile.TemporaryDirectory(prefix="ssh-", dir=self.folder) as private:
-            yield [*command, f"--option=sftp.command={_ssh(address, given, Path(private))}"], variables
+            option = f"--option=sftp.command={_ssh(address, given, Path(private))}"
+            yield [*command, option], variables, Path(private, "log")
 
 
 def _ssh(address: Address, given: Location, folder: Path) -> str:
@@ -241,8 +242,10 @@ def _ssh(address: Address, given: Location, folder: Path) -> str:
     texts = {
         "key": given.ssh_key.replace("\r", "").strip(),
         "known": f"repository {host_key_of(given.host_key)}",
+        # restic may end before it has passed on why ssh has failed.
+        "log": "",
         # ssh and restic each split paths with spaces in their own way.
-        "connect": f'cd "$HOME/{folder.name}" && exec ssh -F /dev/null -i key {options} {server} -s sftp',
+        "connect": f'cd "$HOME/{folder.name}" && exec ssh -F /dev/null -i key {options} {server} -s sftp 2>>log',
     }
     for name, text in texts.items():
         (folder / name).touch(mode=0o600)
