@@ -372,6 +372,7 @@ OWNER: /dms/node/deployment/schedule/change /dms/node/deployment/schedule/run /d
 UNRELATED: /dms/node/deployment/schedule/set
 UNRELATED: /dms/node/deployment/array/new
 UNRELATED: /dms/cap/waive /dms/node/container/start /dms/node/deployment/new /dms/node/deployment/plan
+UNRELATED: /dms/notice/channel/add /dms/notice/delivery/again
 UNRELATED: /dms/node/deployment/secret/set /dms/node/image/pull /dms/node/vm/image/add
 """)
 # What is sent with a POST where an empty form does not get as far as the question who may.
