@@ -17,8 +17,12 @@ from tests.support.testbed import Bed, BedSite
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("testbed"), pytest.mark.timeout(3600)]
 COUNT = int(os.environ.get("DMS_ARRAY_TASKS", "200"))
 INFO = "/dms/node/deployment/info/array"
-# Each run draws a mark, so a log and a result of two different runs cannot pass for one.
-SCRIPT = 'echo "$(cat word) $DMS_ARRAY_INDEX $(cat /proc/sys/kernel/random/uuid)" | tee out; sleep 1'
+# Each run draws a mark, so a log and a result of two different runs cannot pass for one. The second nine tasks fill
+# all three sites for long enough to kill one.
+SCRIPT = """
+echo "$(cat word) $DMS_ARRAY_INDEX $(cat /proc/sys/kernel/random/uuid)" | tee out
+if [ "$DMS_ARRAY_INDEX" -ge 9 ] && [ "$DMS_ARRAY_INDEX" -lt 18 ]; then sleep 45; fi
+"""
 
 
 def tasks(site: BedSite, *states: str) -> list[dict[str, Any]]:
@@ -32,11 +36,10 @@ def test_every_index_has_its_result_once_although_a_site_dies(idle: Bed, tmp_pat
     options = ("--array", f"0-{COUNT - 1}%9", "--name", "wide", "--cpu", "0.3", "--ram", "64MiB", "--detach")
     files = ("--upload", str(tmp_path / "work"), "--results", "out")
     home.cli("run", *options, *files, "dms.local/base:1", "--", "sh", "-c", SCRIPT)
-    machine = dying.read("/nodes/")["items"][0]["name"]
 
     def busy() -> bool:
-        there = Counter(one["State"] for one in tasks(home, "done", "running") if one["Machine"] == machine)
-        return there["done"] >= 2 and there["running"] >= 2
+        there = [one for one in tasks(home, "running") if one["Machine"] == dying.name and one["Index"] >= 9]
+        return any(home.read(f"/deployments/{one['Deployment']}/")["status"] == "Running" for one in there)
 
     wait_for(busy, what="tasks on the site that is to die", timeout_s=300, every_s=0.3)
     idle.cli("kill", dying.name, "--machine")
@@ -52,7 +55,9 @@ def test_every_index_has_its_result_once_although_a_site_dies(idle: Bed, tmp_pat
     records = [json.loads(path.read_text()) for path in into.glob("*/task.json")]
     assert len({one["Machine"] for one in records}) == 3
     before = tasks(home)
-    print(Counter((one["Machine"], one["Tries"]) for one in before))
+    tries = Counter((one["Machine"], one["Tries"]) for one in before)
+    print(tries)
+    assert {count for _, count in tries} == {1, 2}
 
     idle.mend()
     for site in idle.sites:
