@@ -36,7 +36,6 @@ from deployments.selectors import (
     listed_for,
     with_version,
 )
-from deployments.services.series import refuse_array_task
 from deployments.services.stop import stop_ask
 from deployments.services.succession import successors_of
 from deployments.services.timeline import notices_of
@@ -349,7 +348,6 @@ def deployment_started(
 ) -> messages.DeploymentStartResponse:
     """Start an ended deployment again, or ended allocations of a running one, with their volumes, names and ports."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    refuse_array_task(deployment, "run the failed tasks of the array again")
     rows = [allocation_of(deployment, name) for name in request.allocation_names]
     actor, name = call.invoker.did, call.invoker.name
     if deployment.status in states.TERMINAL:

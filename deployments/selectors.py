@@ -22,6 +22,7 @@ from deployments.models import (
     UNLISTED,
     Allocation,
     AllocationTombstone,
+    Array,
     BidRequest,
     Deployment,
     DeploymentEvent,
@@ -172,7 +173,7 @@ def deployment_get(identity: Identity, key: str, to: str = "") -> Deployment:
     """
     found = _find(identity, key)
     if found is None:
-        raise _not_found(key)
+        raise _not_found(identity, key)
     if to:
         demand_on(identity, found, to)
     return found
@@ -219,11 +220,14 @@ def _id_begins(key: str) -> Q:
     return Q(pk__startswith=key) if ID_SHORT <= len(key) <= ID_LENGTH else Q(pk__in=())
 
 
-def _not_found(key: str) -> Refusal:
+def _not_found(identity: Identity, key: str) -> Refusal:
     refusal = not_found("deployment", key)
     refusal.hint = (
         f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} get deployments lists them"
     )
+    own = Array.objects.filter(Q(name=key) | _id_begins(key), owner=identity)
+    if not bound_to(identity) and own.exists():
+        refusal.hint = f"that is an array; {DMS} array --help lists the commands for it"
     return refusal
 
 

@@ -7,6 +7,7 @@ from django.db.models import Q, QuerySet
 from capabilities.models import Identity
 from capabilities.people.naming import called
 from capabilities.people.services import team_ids, team_lacks
+from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
 from capabilities.services import bound_to, sees_all
 from deployments.models import Array, ArrayTask
@@ -42,7 +43,9 @@ def array_get(identity: Identity, key: str, to: str = "") -> Array:
     found = found or called(rows, identity, key, what="arrays").first()
     if found is None:
         refusal = not_found("array", key)
-        refusal.hint = "give its name, OWNER/NAME, its id, or the id's first 8 characters"
+        refusal.hint = (
+            f"give its name, OWNER/NAME, its id, or the id's first 8 characters; {DMS} array list lists them"
+        )
         raise refusal
     if to and (why := lacks_on(identity, found, to)):
         raise Refusal(

@@ -26,6 +26,7 @@ from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
 from deployments.rules.events import EventKind
 from deployments.rules.states import ALLOCATION_TERMINAL, Desired
+from deployments.services.series import refuse_array_task
 from deployments.services.succession import had_successor, predecessors_take, succession_record
 from deployments.services.timeline import announce, record
 from deployments.services.unconfirmed_ends import unreached
@@ -253,6 +254,7 @@ def refuse_job(deployment: Deployment, verb: str) -> None:
 
 
 def _refuse_start(deployment: Deployment) -> None:
+    refuse_array_task(deployment, f"{DMS} array retry runs its failed and cancelled tasks again")
     refuse_job(deployment, "start")
     if deployment.status not in states.TERMINAL or deployment.delete_wanted:
         raise Refusal(

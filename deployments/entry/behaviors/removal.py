@@ -98,7 +98,7 @@ class PruneResponse(Message):
 def deployment_delete(call: Call, request: DeleteRequest) -> DeleteResponse:
     """Delete an ended deployment with its logs and timeline; a tombstone of each allocation stays."""
     deployment = deployment_get(call.invoker, request.id, to=call.path)
-    refuse_array_task(deployment, "it is deleted with its array")
+    refuse_array_task(deployment, f"{DMS} array delete deletes it with its array")
     one_offs, left = [], []
     if request.with_volumes:
         _demand_volumes(call)

@@ -58,7 +58,7 @@ PAGES: Final[Mapping[str, Page | None]] = {
     "move": _button("move", "deployment-move"),
     **_each(_button("stop"), "stop", "shutdown"),
     **_each(Page("New deployment", "deployment-new"), "deploy", "plan", "validate"),
-    **_each(Page("Deployments", "deployments"), "get deployments", "get allocations", "prune"),
+    **_each(Page("Deployments", "deployments"), "get deployments", "get allocations", "prune", "array"),
     "schedule": Page("Schedules", "schedules"),
     **_each(Page("Volumes", "volumes"), "volume"),
     **_each(Page("Backups of volumes", "volumes-backups"), "volume backups", "volume restore"),

@@ -273,3 +273,11 @@ def test_the_files_of_an_array_stay_while_a_task_may_still_run(site: People, tmp
     ask(bob, "array/retry", ID=array.key)
     array.finish()
     assert digest not in files_in_use()
+
+
+def test_a_command_for_deployments_says_that_the_name_is_an_array(site: People) -> None:
+    array = batch(site, "0")
+    for person, told in (("bob", True), ("charlie", False)):
+        with pytest.raises(Refusal) as caught:
+            ask(site.identity(person), "shutdown", ID=array.key[:8])
+        assert ("is an array" in caught.value.hint) is told
