@@ -199,7 +199,8 @@ def test_the_end_is_one_notice_unless_the_owner_watches(site: People) -> None:
 
 def test_lists_leave_the_tasks_out_unless_they_are_asked_for(site: People) -> None:
     array = batch(site, "0-1")
-    assert listing(array.owner, {}).page.paginator.count == ask(array.owner, "list")["Total"] == 0
+    assert [line.array for line in listing(array.owner, {}).rows] == [array.row]
+    assert ask(array.owner, "list")["Total"] == 0
     assert ask(array.owner, "list", Series=array.row.series)["Total"] == 2
     client = site.client("bob")
     assert client.get("/api/v1/deployments/").json()["total"] == 0
