@@ -24,7 +24,8 @@ MIB = 1 << 20
 VOLUME_MIB = int(os.environ.get("DMS_BENCH_BACKUP_MIB", "1024"))
 SIZES = (64 << 10, 16 * MIB)
 ROUNDS = 3
-LOOK_S = 0.1
+# Each look takes processor time from restic.
+LOOK_S = 0.3
 
 
 def _fill(volume: Path) -> None:
