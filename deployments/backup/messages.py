@@ -19,7 +19,7 @@ class VolumeBackupState(Message):
     fault: str = Field(alias="Fault", description="Why its last backup has failed.")
     left_out_by: str = Field(alias="LeftOutBy", description="Its owner or a service, if one leaves it out.")
     impossible: str = Field(alias="Impossible", description="Why it can have no backup.")
-    newest: int | None = Field(alias="Newest", description="The number of its newest backup.")
+    newest: int | None = Field(None, alias="Newest", description="The number of its newest backup.")
 
 
 class VolumeBackupStates(Message):

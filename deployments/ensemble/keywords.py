@@ -18,7 +18,6 @@ SNIPPETS: Mapping[str, str] = {
     "exclude_peers": "exclude_peers:\n  - PEER-ID",
     "max_runtime": "max_runtime: 2h",
     "schedule": 'schedule: "0 3 * * *"',
-    "hours": "hours: mon-fri 08:00-18:00",
     "time_zone": "time_zone: Europe/Berlin",
     "escalation_strategy": "escalation_strategy: teardown",
     "metadata": "metadata:\n  name: NAME",
