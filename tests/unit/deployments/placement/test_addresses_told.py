@@ -68,6 +68,7 @@ def test_machines_of_one_site_are_told_each_others_address(
     expected = {}
     for row, number in zip(rows, places, strict=True):
         expected[f"DMS_{row.name.upper()}_HOST"] = f"10.0.0.{number}"
+        expected[f"DMS_{row.name.upper()}_NAME"] = row.name
         expected[f"DMS_{row.name.upper()}_PORT_80"] = str(row.ports[0]["public"])
     assert [told(row) for row in rows] == [expected, expected]
 
