@@ -85,7 +85,10 @@ def asked(people: Any, monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> list[d
         return answer.json()
 
     def call(session: Session, path: str, payload: dict[str, Any]) -> Any:
-        assert path == EXEC
+        if path != EXEC:
+            answer = client.post(f"/api/v1{path}", payload, content_type="application/json")
+            assert answer.status_code == 200, answer.content
+            return answer.json()
         requests.append(payload)
         return {"Path": ""}
 
