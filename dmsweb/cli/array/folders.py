@@ -20,9 +20,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.logs import frames
 from dmsweb.cli.array.reading import Item
 from dmsweb.cli.common.output import Output
+from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.results import Results, Wanted
-from dmsweb.cli.files.upload import patiently
 
 RECORD: Final = "task.json"
 # The folders of earlier tries move here: people may have put files of their own into them.

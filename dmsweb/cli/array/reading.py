@@ -9,8 +9,8 @@ from typing import Any, Final
 from deployments.array.rules.words import progress
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Table, table
+from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.upload import patiently
 
 Item = dict[str, Any]
 ARRAY: Final = "/dms/node/deployment/array"

@@ -22,9 +22,9 @@ from capabilities.rules.refusal import Refusal
 from deployments.formats.archives import opened
 from deployments.formats.entries import leaves
 from deployments.formats.results import Left
+from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import Progress
 from dmsweb.cli.common.session import Session
-from dmsweb.cli.files.upload import patiently
 from workers.browse.packer import NO_CONTENT
 from workers.browse.tree import CHUNK_BYTES, FOLDER, NS, Fault, Tree, shown
 from workers.browse.unpacker import Arrival, Rules, Unpacker

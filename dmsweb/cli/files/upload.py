@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections import deque
-from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
 from deployments.formats.bundle import frame
 from deployments.formats.ignore import Ignored
+from dmsweb.cli.common.patience import patiently
 from dmsweb.cli.common.progress import MIB, Progress
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.files.scan import Scanned, scan
@@ -23,10 +20,6 @@ AT_ONCE = 3
 GROUP_BYTES = 16 * MIB
 # So many groups at most are sent in vain when the site has them after all.
 UNASKED_MAX = 3
-# Refusals after which the same request may succeed, and for how long it is repeated.
-PASSING = frozenset({"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"})
-PATIENCE_S = 60.0
-Answer = TypeVar("Answer")
 
 
 def upload(
@@ -132,16 +125,3 @@ class Sender:
             patiently(send)
             self._progress.add(sum(missing.values()))
         return sum(missing.values())
-
-
-def patiently(work: Callable[[], Answer]) -> Answer:
-    """Do the work, and again after a pause while the connection is broken or the site restarts."""
-    until, pause_s = time.monotonic() + PATIENCE_S, 0.5
-    while True:
-        try:
-            return work()
-        except Refusal as refusal:
-            if refusal.code not in PASSING or time.monotonic() + pause_s > until:
-                raise
-        time.sleep(pause_s)
-        pause_s *= 2

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
-from zoneinfo import ZoneInfo
 
 from dmsweb.cli.common.output import Table, table
 from node.pages.rules.states import word_of
@@ -15,6 +14,8 @@ SCHEDULES = "/dms/node/deployment/list/schedules"
 
 def local_time(text: str, found: Mapping[str, Any]) -> str:
     """Return a time by the clock of the schedule's zone."""
+    from zoneinfo import ZoneInfo  # most lists have no schedule, and start sooner without it
+
     return f"{datetime.fromisoformat(text).astimezone(ZoneInfo(found['TimeZone'])):%Y-%m-%d %H:%M:%S %Z}"
 
 

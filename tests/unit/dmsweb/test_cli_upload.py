@@ -68,7 +68,7 @@ def folder(tmp_path: Path) -> Path:
 def test_an_interrupted_upload_continues(
     tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(uploading, "PATIENCE_S", 0.0)
+    monkeypatch.setattr("dmsweb.cli.common.patience.PATIENCE_S", 0.0)
     monkeypatch.setattr(uploading, "GROUP_BYTES", BUNDLE_CHUNK_BYTES)
     site: Any = Played(Store(tmp_path / "store"))
     site.breaks_after = 4

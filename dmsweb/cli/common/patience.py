@@ -1,0 +1,27 @@
+"""Repeats a request while the site cannot be reached."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import TypeVar
+
+from capabilities.rules.refusal import Refusal
+
+# Refusals after which the same request may succeed, and for how long it is repeated.
+PASSING = frozenset({"connection_lost", "timed_out", "unreachable", "connection_refused", "request_timeout"})
+PATIENCE_S = 60.0
+Answer = TypeVar("Answer")
+
+
+def patiently(work: Callable[[], Answer]) -> Answer:
+    """Do the work, and again after a pause while the connection is broken or the site restarts."""
+    until, pause_s = time.monotonic() + PATIENCE_S, 0.5
+    while True:
+        try:
+            return work()
+        except Refusal as refusal:
+            if refusal.code not in PASSING or time.monotonic() + pause_s > until:
+                raise
+        time.sleep(pause_s)
+        pause_s *= 2
