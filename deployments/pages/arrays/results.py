@@ -5,7 +5,7 @@ from __future__ import annotations
 import tarfile
 import tempfile
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -37,7 +37,8 @@ def archive_answer(array: Array, identity: Identity) -> HttpResponseBase:
     check = partial(_refused, key=array.pk)
     if refusal := check(identity):
         raise refusal
-    chunks = Followed(gathered(_entries(array)), threading.Event(), DOWNLOADS.take((identity.pk,)))
+    left = threading.Event()
+    chunks = Followed(gathered(_entries(array, left.is_set)), left, DOWNLOADS.take((identity.pk,)))
     response = CheckedStream(chunks, check=check, content_type="application/x-tar")
     name = f"{slugify(array.name) or 'array'}.tar"
     response.headers["Content-Disposition"] = content_disposition_header(True, name) or ""
@@ -57,7 +58,7 @@ def _refused(identity: Identity, key: str) -> Refusal | None:
     return None
 
 
-def _entries(array: Array) -> Iterator[bytes]:
+def _entries(array: Array, stopped: Callable[[], bool]) -> Iterator[bytes]:
     ended = array.tasks.filter(state__in=ENDED).exclude(deployment=None).order_by("index")
     several = len(ensemble_of(array.ensemble).allocations) > 1
     tries = list(ended.values_list("index", "deployment"))
@@ -69,17 +70,17 @@ def _entries(array: Array) -> Iterator[bytes]:
         ):
             folder = f"{indices[row.deployment_id]}{f'/{row.name}' if several else ''}"
             for stream in ("stdout", "stderr"):
-                yield from _log(row, stream, f"{folder}/{stream}.log")
+                yield from _log(row, stream, f"{folder}/{stream}.log", stopped)
             yield from _results(row, f"{folder}/results".encode())
     yield END
 
 
-def _log(allocation: Allocation, stream: str, name: str) -> Iterator[bytes]:
+def _log(allocation: Allocation, stream: str, name: str, stopped: Callable[[], bool]) -> Iterator[bytes]:
     """Yield the entry of a log. Its header needs the size first, so a long log waits on the disk."""
     assert OUTSIDE.logs is not None
     with tempfile.SpooledTemporaryFile(BUFFER_BYTES, dir=str(settings.DMS_HOME.path("work"))) as held:
         try:
-            for chunk in OUTSIDE.logs.read(allocation.pk, LogQuery(stream=stream)):
+            for chunk in OUTSIDE.logs.read(allocation.pk, LogQuery(stream=stream), stopped=stopped):
                 held.write(chunk)
         except Refusal as refusal:
             held.write(f"dms: {refusal.detail}\n".encode())

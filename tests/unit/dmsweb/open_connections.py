@@ -82,7 +82,8 @@ class Behind:
 
     def read(self, allocation_id: str, query: Any, *, stopped: Callable[[], bool]) -> Iterator[bytes]:
         yield b"x" * (1 if query.follow else 2 << 20)
-        while not stopped():
+        # The archive of an array sends nothing until its first file, which is this stream, has ended.
+        while query.stream != "stdout" and not stopped():
             time.sleep(0.02)
 
     def open(self, key: Any, command: Any) -> Played:

@@ -21,7 +21,7 @@ from capabilities.models import Identity, Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import grant
 from deployments.browse import answers
-from deployments.models import ExecSession, WebAddress
+from deployments.models import Array, ExecSession, WebAddress
 from deployments.open.visits import address_of, visit_ask, visit_enter
 from deployments.outside import OUTSIDE
 from deployments.remote.services.grants import ensemble_ungrant
@@ -59,14 +59,17 @@ SERVED_BY = {
     "file": "deployments/browse/answers.py",
     "volume file": "deployments/browse/answers.py",
     "results": "deployments/files/views.py",
+    "array results": "deployments/pages/arrays/results.py",
     "upload": "dmsweb/api/uploads.py",
     "service stream": "dmsweb/proxy/front.py",
     "service socket": "dmsweb/proxy/front.py",
 }
 OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/"}
 ALL = set(SERVED_BY)
-BY_LOGIN = {"service stream", "service socket"}
-OF_THE_SHARE = ALL - {"live page", "upload"}
+BY_LOGIN = {"service stream", "service socket", "array results"}
+# An array has a team, and no shares.
+OF_THE_TEAM = {"array results"}
+OF_THE_SHARE = ALL - {"live page", "upload"} - OF_THE_TEAM
 TO_USE = OF_THE_SHARE - {"log socket", "followed log", "long log"}
 Way = tuple[Any, ...]
 
@@ -79,13 +82,18 @@ class Site(Things):
         self.relate("team-use")
         self.token = token_create(people.charlie, "connections")
         self.browser = self.clients["charlie"][0]
+        self.deployment.refresh_from_db()
+        same = {name: getattr(self.deployment, name) for name in ("owner", "team", "orchestrator")}
+        self.array = Array.objects.create(
+            id="a" * 32, total=1, ensemble=self.deployment.version.ensemble, **same
+        )
+        self.array.tasks.create(index=0, state="done", deployment=self.deployment)
 
     def ways(self, by_login: bool = False) -> dict[str, Way]:
         """Return the arguments of `Connection` for each kind."""
         charlie, key = self.people.identity("charlie"), self.allocation.pk
-        own = {"authorization": f"Bearer {self.token}"}
-        if by_login:
-            own = {"cookie": "; ".join(f"{name}={one.value}" for name, one in self.browser.cookies.items())}
+        login = {"cookie": "; ".join(f"{name}={one.value}" for name, one in self.browser.cookies.items())}
+        own = login if by_login else {"authorization": f"Bearer {self.token}"}
 
         def ticket(path: str, **payload: Any) -> str:
             asked = payload if "Name" in payload else {"EnsembleID": self.deployment.pk} | payload
@@ -103,6 +111,7 @@ class Site(Things):
             "file": ("http", f"{api}/files/content/?path=/a", own),
             "volume file": ("http", f"{volume}/files/content/?path=/a", own),
             "results": ("http", f"{api}/results/", own),
+            "array results": ("http", f"/deployments/arrays/{self.array.pk}/results/", login),
             "upload": ("http", uploads.PATH, own | {"content-type": uploads.KIND.decode()}, "POST"),
             "service stream": ("http", "/", self._visit(HTTP_PORT)),
             "service socket": ("websocket", "/", self._visit(SOCKET_PORT)),
@@ -203,11 +212,14 @@ ENDS: dict[str, tuple[Callable[[Site], Any], set[str]]] = {
     "token revoked": (lambda site: token_revoke(site.people.charlie, site.token[:15]), ALL - BY_LOGIN),
     "role lowered": (
         lambda site: role_assign(site.people.charlie, "viewer"),
-        TO_USE - BY_LOGIN - {"forward"} | {"upload"},
+        TO_USE - BY_LOGIN - {"forward"} | {"upload"} | OF_THE_TEAM,
     ),
     "share lowered": (lambda site: site.share(TEAM, "see"), TO_USE),
     "share ended": (lambda site: site.share(TEAM), OF_THE_SHARE),
-    "team removed": (lambda site: site.ask("alice", "/dms/team/remove", Name=TEAM), OF_THE_SHARE),
+    "team removed": (
+        lambda site: site.ask("alice", "/dms/team/remove", Name=TEAM),
+        OF_THE_SHARE | OF_THE_TEAM,
+    ),
 }
 
 
