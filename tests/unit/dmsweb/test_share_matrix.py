@@ -204,6 +204,7 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
     return Things(people)
 
 
+@pytest.mark.timeout(600)  # it asks every route once for each relation
 @pytest.mark.parametrize("probes_of", [behavior_probes, route_probes])
 def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Callable[..., Any]) -> None:
     assert against_the_lines(things, probes_of(things)) == {}, "say in SHARED who may"
