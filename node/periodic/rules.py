@@ -6,13 +6,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import islice, takewhile
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from zoneinfo import ZoneInfo
-
-from cronsim import CronSim, CronSimError
 
 from capabilities.rules import times
 from capabilities.rules.refusal import Refusal
+
+if TYPE_CHECKING:
+    from cronsim import CronSim
 
 TEXT_MAX: Final = 200
 FORMS: Final = 'write minute, hour, day, month and weekday, as in "0 3 * * *"; or @daily; or "every 90m"'
@@ -68,8 +69,8 @@ class Recurrence:
         if (count := len(line.split())) != 5:
             raise _invalid(text, f"a cron line has 5 fields, and this has {count}")
         try:
-            first = next(CronSim(line, _EPOCH), None)
-        except CronSimError as error:
+            first = next(_cron(line, _EPOCH), None)
+        except ValueError as error:
             raise _invalid(text, f"it has a {str(error).lower()}") from None
         if first is None:
             raise _invalid(text, "that day never comes")
@@ -84,7 +85,7 @@ class Recurrence:
     def words(self) -> str:
         """A phrase for people: "At 03:00 every day (Europe/Berlin)", "Every 2 hours"."""
         if self.cron:
-            return f"{CronSim(self.cron, _EPOCH).explain()} ({self.zone})"
+            return f"{_cron(self.cron, _EPOCH).explain()} ({self.zone})"
         parts = _parts(self.every_s)
         if len(parts) == 1 and parts[0][0] == 1:
             return f"Every {parts[0][1]}"
@@ -115,7 +116,7 @@ class Recurrence:
     def _following(self, moment: datetime) -> Iterator[datetime]:
         last = moment.astimezone(UTC)
         if self.cron:
-            for local in CronSim(self.cron, moment.astimezone(ZoneInfo(self.zone))):
+            for local in _cron(self.cron, moment.astimezone(ZoneInfo(self.zone))):
                 # During the repeated hour, cronsim gives times of its first pass, which are over.
                 if (due := local.astimezone(UTC)) > last:
                     yield (last := due)
@@ -123,6 +124,17 @@ class Recurrence:
         step = timedelta(seconds=self.every_s)
         while True:
             yield (last := _EPOCH + ((last - _EPOCH) // step + 1) * step)
+
+
+def _cron(line: str, after: datetime) -> CronSim:
+    """Return the times of a cron line; raise ValueError if it is none."""
+    # The executors import the format of ensembles, and the one for processes must load without this library.
+    from cronsim import CronSim, CronSimError
+
+    try:
+        return CronSim(line, after)
+    except CronSimError as error:
+        raise ValueError(str(error)) from None
 
 
 def _interval(text: str, span: str) -> int:
