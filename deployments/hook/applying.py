@@ -25,7 +25,7 @@ from deployments.hook.fresh import change_fresh
 from deployments.hook.selectors import HELD, void_of
 from deployments.models import Hook, HookCall
 from deployments.rules import states
-from deployments.services.timeline import announce
+from deployments.services.timeline import announce, page_of
 from node.notice.rules.kinds import Kind
 from node.notice.services import mended, notify
 from node.workers.stopping import Interrupted
@@ -128,7 +128,7 @@ def _fail(hook: Hook, calls: QuerySet[HookCall], newest: HookCall, reason: str) 
         key=f"hook:{hook.pk}",
         title=f"The hook of {deployment.name} could not apply it",
         text="The deployment stays as it was. The hook's calls have the reason.",
-        path=f"/deployments/{deployment.pk}/settings/",
+        path=f"{page_of(deployment.pk)}settings/",
     )
 
 
