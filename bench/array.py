@@ -12,19 +12,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-import docker
-
-from bench import deploy_one
 from bench import list as lists
-from bench.deploy_50 import THREADS
 from bench.deploy_one import _post
-from bench.nomad import Submit, Work, chosen, ensemble_for, measure, on_nomad
-from bench.nomad_agent import Agent
+from bench.nomad import Work, both, chosen, ensemble_for
 from bench.result import Result
 from bench.site import BenchSite
 from bench.turns import in_turns
@@ -59,20 +54,8 @@ def against_nomad(count: int) -> Result:
     work = Work(
         "array-nomad", BAR, ROUNDS, 1, count, short=True, cores=1 / AT_ONCE, patience_s=300 + 3 * count
     )
-    with (
-        tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
-        closing(docker.from_env()) as client,
-        Agent(Path(name) / "nomad", THREADS) as agent,
-        BenchSite(Path(name) / "site") as site,
-    ):
-        site.onboard()
-        deploy_one.until_running(site)  # builds the image
-        ways: dict[str, Submit] = {"ours": partial(on_site, site), "Nomad": partial(on_nomad, agent)}
-        measure(
-            client.api, Work("first", 0, 1, 1, 1, short=True), ways["Nomad"]
-        )  # its first start does not count
-        turns = {who: partial(measure, client.api, work, submit) for who, submit in ways.items()}
-        return Result.at_most(BAR, work.name, *in_turns(ROUNDS, turns), "s")
+    with both() as pair:
+        return pair.compared(work, on_site)
 
 
 def _lists_beside(client: Client, waiting: int) -> float:

@@ -142,6 +142,38 @@ def measure(engine: docker.APIClient, work: Work, submit: Submit) -> float:
     return float(max(event["timeNano"] for event in events)) / 1e9 - begun
 
 
+@dataclass(frozen=True, slots=True)
+class Pair:
+    """A site and an agent of Nomad on one engine."""
+
+    engine: docker.APIClient
+    site: BenchSite
+    agent: Agent
+
+    def compared(
+        self, work: Work, ours: Callable[[BenchSite, Work, str], AbstractContextManager[None]]
+    ) -> Result:
+        """Measure a work on both in turns; `ours` has it on the site."""
+        ways: dict[str, Submit] = {"ours": partial(ours, self.site), "Nomad": partial(on_nomad, self.agent)}
+        turns = {who: partial(measure, self.engine, work, submit) for who, submit in ways.items()}
+        return Result.at_most(work.bar, work.name, *in_turns(work.rounds, turns), "s")
+
+
+@contextmanager
+def both() -> Iterator[Pair]:
+    """Run a site and an agent. Each has started one container already, since a first start does not count."""
+    with (
+        tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
+        closing(docker.from_env()) as client,
+        Agent(Path(name) / "nomad", THREADS) as agent,
+        BenchSite(Path(name) / "site") as site,
+    ):
+        site.onboard()
+        deploy_one.until_running(site)  # builds the image
+        measure(client.api, WORKS[0], partial(on_nomad, agent))
+        yield Pair(client.api, site, agent)
+
+
 def commands(site: BenchSite, agent: Agent, figures: Collection[str]) -> list[Result]:
     """Measure a list and `exec NAME true` of both command lines in turns, each from its start to its end."""
     name = f"hand-{uuid.uuid4().hex[:8]}"
@@ -199,20 +231,10 @@ def run() -> list[Result]:
     """Measure each work on both in turns; the floor is Nomad."""
     figures = chosen(os.environ.get("DMS_BENCH_FIGURES", ""))
     results: list[Result] = []
-    with (
-        tempfile.TemporaryDirectory(prefix="dms-bench-") as name,
-        closing(docker.from_env()) as client,
-        Agent(Path(name) / "nomad", THREADS) as agent,
-        BenchSite(Path(name) / "site") as site,
-    ):
-        site.onboard()
-        deploy_one.until_running(site)  # builds the image
-        ways: dict[str, Submit] = {"ours": partial(on_site, site), "Nomad": partial(on_nomad, agent)}
-        measure(client.api, WORKS[0], ways["Nomad"])  # its first start does not count either
+    with both() as pair:
         if of_commands := [name for name in figures if name in MORE_S]:
-            results += commands(site, agent, of_commands)
+            results += commands(pair.site, pair.agent, of_commands)
         for work in (work for work in WORKS if work.name in figures):
             print(work.name, file=sys.stderr, flush=True)
-            turns = {who: partial(measure, client.api, work, submit) for who, submit in ways.items()}
-            results.append(Result.at_most(work.bar, work.name, *in_turns(work.rounds, turns), "s"))
+            results.append(pair.compared(work, on_site))
     return results
