@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from django.conf import settings
@@ -19,6 +18,7 @@ from node.backup.selectors import location_of, repository_get
 from node.backup.snapshots import snapshots_compare
 from node.pages.rules.formats import count
 from workers.backup.restic import Restic
+from workers.volume.folders import remove_folder
 
 
 def backup_folder(*parts: str) -> Path:
@@ -65,18 +65,25 @@ def compared(restic: Restic) -> tuple[list[Stored], list[str]]:
 def scratch(name: str) -> Iterator[Path]:
     """Yield an empty private folder for one user at a time. It also deletes what a killed worker has left there."""
     folder = backup_folder(name)
-    _delete(folder)
+    remove_restored(folder)
     folder.mkdir(mode=0o700, parents=True)
     try:
         yield folder
     finally:
-        _delete(folder)
+        remove_restored(folder)
 
 
-def _delete(folder: Path) -> None:
-    # Restored folders have the modes that workloads gave them, which may keep a site without root out.
-    for above, names, _ in os.walk(folder) if os.geteuid() else ():
-        for path in (Path(above, name) for name in names):
-            if not path.is_symlink():
-                path.chmod(0o700)
-    shutil.rmtree(folder, ignore_errors=True)
+def remove_restored(folder: Path) -> None:
+    """Delete a folder with restored files. They have the modes of workloads, which may keep a site without root out."""
+    if remove_folder(folder):
+        _open_up(folder)
+        for above, names, _ in os.walk(folder):
+            for name in names:
+                _open_up(Path(above, name))
+        remove_folder(folder)
+
+
+def _open_up(folder: Path) -> None:
+    with suppress(OSError):  # that of another user stays, and the rest is deleted
+        if not folder.is_symlink():
+            folder.chmod(0o700)

@@ -13,6 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.require import require
+from workers.backup.access import remove_restored
 from workers.executors.base import Cause, ExecutorError
 from workers.volume.folders import mounts, named_folder, owner_folder, used_bytes
 
@@ -45,6 +46,24 @@ def test_a_site_without_root_mounts_a_volume_that_a_database_has_closed() -> Non
             assert made(Path(home), src="data") == folder
         finally:
             os.seteuid(0)
+
+
+def test_a_site_without_root_deletes_restored_folders_of_any_mode_and_follows_no_link() -> None:
+    require("root")
+    with tempfile.TemporaryDirectory() as home:
+        Path(home).chmod(0o777)
+        restored, other = Path(home, "restored"), Path(home, "other")
+        os.seteuid(65534)
+        try:
+            other.mkdir(0o500)
+            (restored / "closed" / "read-only").mkdir(parents=True)
+            (restored / "closed" / "read-only" / "link").symlink_to(other)
+            for path, mode in (("closed/read-only", 0o500), ("closed", 0), ("", 0)):
+                (restored / path).chmod(mode)
+            remove_restored(restored)
+        finally:
+            os.seteuid(0)
+        assert (list(Path(home).iterdir()), stat.S_IMODE(other.stat().st_mode)) == ([other], 0o500)
 
 
 def test_named_volumes_belong_to_their_owner(tmp_path: Path) -> None:
