@@ -11,6 +11,7 @@ from typing import Any
 
 import dns.resolver
 import pytest
+import trio
 from google.protobuf.message import DecodeError
 
 from capabilities.key.rules.keys import PrivateKey
@@ -18,8 +19,8 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from node.actors.rules.envelope import Envelope
 from node.peers.rules.delivery import Unreachable
-from tests.support.services import free_port, wait_for
-from tests.unit.workers.p2p.running import Running, running
+from tests.support.services import PATIENCE_S, free_port, wait_for
+from tests.unit.workers.p2p.running import Running, gossiping, running
 from workers.p2p.loop.outside import Wanted
 
 pytest.importorskip("libp2p")
@@ -59,6 +60,11 @@ def reached(here: Running, there: Running) -> bool:
         return reach(here, there, connect_s=3.0).sender == there.handle
     except Unreachable:
         return False
+
+
+def straight(here: Running, there: Running) -> bool:
+    row = here.peers().get(there.peer_id, {"relay": "", "topics": []})
+    return not row["relay"] and len(row["topics"]) == 4
 
 
 def test_two_that_do_not_reach_each_other_talk_through_a_third() -> None:
@@ -115,12 +121,35 @@ def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], timeout_s=30)
         # It is dialled once more: gossip holds on to the connection that it had first.
         wait_for(lambda: reached(here, there), what="an answer by it")
+        wait_for(partial(straight, here, there), what="gossip over the new way")
 
-        def straight() -> bool:
-            row = here.peers().get(there.peer_id, {"relay": "", "topics": []})
-            return not row["relay"] and len(row["topics"]) == 4
 
-        wait_for(straight, what="gossip over the new way")
+def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    close = dialer.Dialer._close
+
+    async def slow(self: Any, peer: Any) -> None:
+        """Go on only when the other host has noticed the loss, and is back through the relay."""
+        await close(self, peer)
+        with trio.fail_after(PATIENCE_S):
+            while not self.connections(str(peer)):  # noqa: ASYNC110 - the library has no event for it
+                await trio.sleep(0.05)
+        came_back.set()
+
+    came_back = threading.Event()
+    with running() as make:
+        relay = make()
+        here, there = walled(make, relay), walled(make, relay)
+        wait_for(lambda: reached(here, there), what="a way through the relay")
+        monkeypatch.setattr(dialer.Dialer, "_close", slow)
+        assert there.plan is not None
+        listens = there.plan.listen[0]
+        here.wants.append(Wanted(there.peer_id, (listens,)))
+        assert came_back.wait(PATIENCE_S)
+        wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], what="one way")
+        wait_for(partial(straight, here, there), what="gossip over the new way")
+        wait_for(partial(gossiping, here, there), what="gossip in both directions")
 
 
 @pytest.fixture

@@ -96,8 +96,7 @@ class Dialer:
         for one in self.connections(peer_id):
             with contextlib.suppress(*FAULTS):
                 # The addresses of a connection may be those that the peer has announced; its socket does not lie.
-                relayed = any(relay_of(str(address)) for address in one.get_transport_addresses())
-                if not relayed and (remote := one.muxed_conn.get_remote_address()):
+                if not is_relayed(one) and (remote := one.muxed_conn.get_remote_address()):
                     return str(remote[0])
         return ""
 
@@ -244,10 +243,17 @@ class Dialer:
         return []
 
     async def _close(self, peer: ID) -> None:
-        try:
-            await self._network.close_peer(peer)
-        except FAULTS as fault:
-            logger.debug("closing %s: %s", peer, fault)
+        """Close the connections with a peer. The library's way would also forget one that opens meanwhile."""
+        for connection in list(self._network.get_connections(peer)):
+            try:
+                await connection.close()
+            except FAULTS as fault:
+                logger.debug("closing %s: %s", peer, fault)
+
+
+def is_relayed(connection: Any) -> bool:
+    """Say whether a connection leads through a relay."""
+    return any(relay_of(str(address)) for address in connection.get_transport_addresses())
 
 
 def _shown(address: str) -> str:

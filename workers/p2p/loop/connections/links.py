@@ -17,7 +17,7 @@ from libp2p.discovery.events.peerDiscovery import peerDiscovery
 
 from capabilities.rules.numbers import NUMBERS
 from node.peers.rules.multiaddr import peer_of
-from workers.p2p.loop.connections.dialer import KNOWN_S, Dialer, Link, named
+from workers.p2p.loop.connections.dialer import KNOWN_S, Dialer, Link, is_relayed, named
 from workers.p2p.loop.connections.failures import FAULTS, failed
 from workers.p2p.loop.connections.pings import Pings
 from workers.p2p.loop.connections.relays import relay_of
@@ -143,6 +143,8 @@ class Links(Dialer):
                         link.direct_at = now + self._direct_again_s(wanted.peer_id)
                         if not self.direct(wanted.peer_id):
                             nursery.start_soon(self._directly, wanted, link, limiter)
+                        elif any(map(relay_of, self.addresses(wanted.peer_id))):
+                            nursery.start_soon(self._leave_relay, wanted.peer_id)
                     if wanted.peer_id in here or link.lock.locked() or now < link.backoff.due_at:
                         continue
                     # Start no second try while this one waits for its turn.
@@ -169,6 +171,22 @@ class Links(Dialer):
                 link.backoff.failure(trio.current_time(), random.random())  # noqa: S311 - spreads load
             else:
                 link.backoff.success()
+
+    async def _leave_relay(self, peer_id: str) -> None:
+        """Close the relayed connections with a peer once a direct one answers.
+
+        The peer may come back through the relay while `_directly` dials it again, and gossip would stay on that way.
+        """
+        found = self.connections(peer_id)
+        try:
+            relayed = [one for one in found if is_relayed(one)]
+            direct = next(one for one in found if one not in relayed)
+            with self._timeouts.fail_after(NUMBERS.p2p_ping_timeout_s):
+                await self._pings.rtt_ms(direct)
+                for connection in relayed:
+                    await connection.close()
+        except Exception as fault:  # noqa: BLE001 - the library raises anything; the next look tries again
+            logger.debug("leaving the relay to %s: %s", peer_id, fault)
 
     def _came(self, peer_id: str, now: float) -> None:
         link = self.link(peer_id)
