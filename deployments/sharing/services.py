@@ -12,6 +12,7 @@ from deployments.rules.events import EventKind
 from deployments.rules.sharing import Level
 from deployments.services.timeline import announce, record
 from deployments.sharing.teams import demand_owner, own_team, rights_changed, shared_tell, team_set
+from node.pages.live import changed
 
 
 def share(deployment: Deployment, name: str, level: Level | None, *, actor: Identity, path: str) -> None:
@@ -47,8 +48,8 @@ def leave(deployment: Deployment, person: Identity) -> None:
 def _person_set(deployment: Deployment, person: Identity, level: Level | None, *, actor: Identity) -> None:
     with transaction.atomic():
         Deployment.objects.select_for_update().get(pk=deployment.pk)
-        announce(deployment)
         if level is None:
+            changed(f"identity.{person.pk}")  # `announce` no longer reaches the pages of this person
             if not deployment.sharings.filter(identity=person).delete()[0]:
                 raise _not_shared(deployment, str(person))
             text = f"no longer shared with {person}"

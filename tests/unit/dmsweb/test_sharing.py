@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from functools import partial
+from types import SimpleNamespace
+
 import pytest
 
 from capabilities.rules.refusal import Refusal
 from deployments.selectors import allocations_visible_to, visible_to
 from dmsweb.sockets.live import allowed_groups
 from node.actors import invocation
+from node.pages import live
 
 SHARE = "/dms/node/deployment/share"
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -44,6 +48,18 @@ def test_each_level_allows_what_it_says(people, shared):
         except Refusal as refusal:
             assert (refusal.code == "not_authorized") is not can_exec
     ask(people.identity("charlie"), SHUTDOWN, ID=deployment.pk)
+
+
+def test_the_pages_of_both_people_hear_of_a_change_of_sharing_once(
+    people, shared, monkeypatch, django_capture_on_commit_callbacks
+):
+    for level in ("see", None):
+        groups = []
+        monkeypatch.setattr(live, "_publisher", partial(SimpleNamespace, announce=groups.extend))
+        with django_capture_on_commit_callbacks(execute=True):
+            deployment = shared(level)
+        told = (f"deployment.{deployment.pk}", f"identity.{people.identity('charlie').pk}")
+        assert [groups.count(group) for group in told] == [1, 1]
 
 
 def test_a_refusal_names_the_level(people, shared):
