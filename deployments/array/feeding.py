@@ -15,10 +15,8 @@ from django.db import transaction
 from django.db.models import Q, QuerySet
 from django.utils import timezone
 
-from capabilities.people.services import team_lacks
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize, is_root
 from deployments.array.rules.tasks import task_ensemble, task_name
 from deployments.array.rules.tries import room
 from deployments.array.rules.words import progress
@@ -30,6 +28,7 @@ from deployments.models import Array, ArrayTask, Deployment
 from deployments.price.services import demand_agreement, limit_of
 from deployments.rules import states
 from deployments.rules.states import ArrayState, TaskState
+from deployments.sharing.teams import demand_rights
 from deployments.submit import Given, deployment_submit, read_given
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify
@@ -105,11 +104,10 @@ def _marks(array: Array) -> tuple[object, ...]:
 
 def _hopeless(array: Array, *, idle: bool, now: datetime) -> str:
     """Return why the tasks that wait are given up, or ""."""
-    owner = array.owner
-    if not authorize(owner, NEW).allowed:
-        return f"{owner} lost the right to deploy"
-    if array.team_id is not None and not is_root(owner) and team_lacks(owner, array.team_id, NEW):
-        return f"{owner} lost the right to deploy for the team {array.team}"
+    try:
+        demand_rights(array.owner, array.team, NEW)
+    except Refusal as refusal:
+        return refusal.detail
     if not idle:
         return ""
     if array.started_at is None and array.next_at is not None:

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from capabilities.rules.refusal import Refusal
-from capabilities.services import authorize
 from deployments.consent.rules import Machines
 from deployments.ensemble import Parsed
 from deployments.ensemble.document import ensemble_of
@@ -17,7 +16,6 @@ from deployments.run.services import machines_beside, one_off_given
 from deployments.schedule.messages import OneOff
 from deployments.schedule.rules import price_fault
 from deployments.selectors import deployment_get
-from deployments.sharing.teams import own_team
 from deployments.submit import Given
 from deployments.version.selectors import ensemble_in
 from node.capability.rules.money import ABOVE_LIMIT, Money, Total
@@ -37,19 +35,6 @@ class Work:
 
     given: Given
     machines: Machines
-
-
-def demand_rights(schedule: Schedule, path: str) -> None:
-    """Raise Refusal unless the owner may invoke `path` now, also for the schedule's team."""
-    owner = schedule.owner
-    if owner.user is not None and not owner.user.is_active:
-        hint = "an admin can open the account again"
-        raise Refusal("not_authorized", f"the account of {owner} is closed", status=403, hint=hint)
-    if not (decision := authorize(owner, path)).allowed:
-        text = f"{owner} may no longer invoke {path}: {decision.why}"
-        raise Refusal("not_authorized", text, status=403, hint="ask an admin for a role that deploys")
-    if schedule.team is not None:
-        own_team(owner, str(schedule.team), path)
 
 
 def work_of(schedule: Schedule, *, dependencies: bool = True) -> Work:

@@ -18,6 +18,7 @@ from deployments.schedule import checks
 from deployments.schedule.rules import CORRECTION
 from deployments.schedule.runs import locked, runs_prune
 from deployments.services.stop import stop_ask
+from deployments.sharing.teams import demand_rights
 from node.periodic.hours import Hours
 
 # A version that comes outside the hours runs for so long, so that its author sees whether it works.
@@ -88,7 +89,7 @@ def _open(schedule: Schedule, service: Deployment, due_at: datetime, now: dateti
 
 
 def _start(schedule: Schedule, service: Deployment, now: datetime) -> None:
-    checks.demand_rights(schedule, checks.START)
+    demand_rights(schedule.owner, schedule.team, checks.START)
     price = total_of(service)  # its allocations return to their nodes
     checks.demand_price(schedule, price, agreed=price)
     deployment_start(service.pk, actor=schedule.owner.did, name="its hours", now=now)

@@ -24,6 +24,7 @@ from deployments.rules.states import RunState
 from deployments.schedule import checks, rules
 from deployments.schedule.selectors import running_of, waiting_of
 from deployments.services.stop import stop_ask
+from deployments.sharing.teams import demand_rights
 from deployments.submit import Given, deployment_submit
 from node.periodic.rules import Recurrence
 from node.selectors import host_node
@@ -81,7 +82,7 @@ def run_start(key: str, now: datetime) -> None:
     unchanged = ScheduleRun.objects.filter(pk=run.pk, state=RunState.WAITING)
     try:
         # The price may need other sites, for which no transaction should wait.
-        checks.demand_rights(schedule, checks.RUN if schedule.one_off else checks.NEW)
+        demand_rights(schedule.owner, schedule.team, checks.RUN if schedule.one_off else checks.NEW)
         work = checks.work_of(schedule)
         if why := checks.price_unknown(schedule, host_node(), work):
             unchanged.update(reason=why, not_before=now + PRICE_AGAIN)

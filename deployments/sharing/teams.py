@@ -8,7 +8,7 @@ from django.db.models import QuerySet
 from capabilities.models import Identity, Team, TeamMembership
 from capabilities.people.services import team_get, team_lacks
 from capabilities.rules.refusal import Refusal
-from capabilities.services import is_root
+from capabilities.services import authorize, is_root
 from capabilities.token.rules.chains import covered
 from deployments.models import Deployment
 from deployments.rules.events import EventKind
@@ -28,6 +28,23 @@ def own_teams(identity: Identity, path: str) -> list[str]:
 def own_team(identity: Identity, name: str, path: str) -> Team:
     """Return the team with this name; raise Refusal if the identity's role in it does not include `path`."""
     team = team_get(identity, name)
+    _demand_role(identity, team, path)
+    return team
+
+
+def demand_rights(owner: Identity, team: Team | None, path: str) -> None:
+    """Raise Refusal unless the owner of work that starts by itself may invoke `path` now, also for its team."""
+    if owner.user is not None and not owner.user.is_active:
+        hint = "an admin can open the account again"
+        raise Refusal("not_authorized", f"the account of {owner} is closed", status=403, hint=hint)
+    if not (decision := authorize(owner, path)).allowed:
+        text = f"{owner} may no longer invoke {path}: {decision.why}"
+        raise Refusal("not_authorized", text, status=403, hint="ask an admin for a role that deploys")
+    if team is not None:
+        _demand_role(owner, team, path)
+
+
+def _demand_role(identity: Identity, team: Team, path: str) -> None:
     why = "" if is_root(identity) else team_lacks(identity, team.pk, path)
     if why:
         raise Refusal(
@@ -37,7 +54,6 @@ def own_team(identity: Identity, name: str, path: str) -> Team:
             hint=f"ask an admin of {team.organisation} for a role in the team that includes {path}",
             capability=path,
         )
-    return team
 
 
 def demand_owner(deployment: Deployment, actor: Identity) -> None:

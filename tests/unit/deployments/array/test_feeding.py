@@ -175,7 +175,7 @@ def test_a_closed_account_starts_no_further_task(site: People) -> None:
     array = batch(site, "0-4%1")
     user_switch(site.bob, False)
     array.finish()
-    assert (array.row.done, array.row.cancelled, array.row.reason) == (1, 4, "bob lost the right to deploy")
+    assert (array.row.done, array.row.cancelled, array.row.reason) == (1, 4, "the account of bob is closed")
 
 
 def test_services_and_tasks_beyond_the_whole_quota_are_refused(site: People) -> None:

@@ -100,7 +100,8 @@ def test_others_see_and_change_a_schedule_only_through_its_team(clock: Clock) ->
     assert (made.owner, str(made.team)) == (scene.alice, "lab/team")
     clock.work()
     scene.ask("/dms/team/member", scene.root, Team="lab/team", User="alice", Role="viewer")
-    assert last(clock)[0] == "refused"
+    state, reason = last(clock)
+    assert (state, "alice has the role viewer in the team lab/team" in reason) == ("refused", True)
 
 
 def test_a_run_has_the_rights_of_its_moment_and_refusals_in_a_row_are_one_notice(clock: Clock) -> None:
