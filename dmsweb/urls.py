@@ -30,7 +30,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("volumes/", include("deployments.backup.urls")),
     path("images/", include("deployments.image.urls")),
     path("schedules/", include("deployments.schedule.urls")),
-    path("secrets/", include("deployments.secret.urls")),
+    path("secrets/", include("deployments.pages.secrets")),
     path("vm-images/", include("deployments.vm.urls")),
     path("queue/", include("deployments.queue.urls")),
     path("usage/", include("deployments.usage.urls")),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from typing import Literal
 
 from pydantic import Field
 
@@ -32,14 +33,20 @@ class SecretSetRequest(Message):
 
 
 class SecretUser(Message):
-    """An unfinished deployment that uses a secret."""
+    """An unfinished deployment, a schedule or a running array that uses a secret."""
 
     id: str = Field(alias="ID")
     name: str = Field(alias="Name")
+    kind: Literal["deployment", "schedule", "array"] = Field(alias="Kind")
+
+    @property
+    def called(self) -> str:
+        """Its name in a sentence."""
+        return self.name if self.kind == "deployment" else f"the {self.kind} {self.name}"
 
 
 class SecretSetResponse(Message):
-    """The stored secret, the deployments that use it, and the allocations that restart to get the new value."""
+    """The stored secret, its users, and the allocations that restart to get the new value."""
 
     ok: bool = Field(True, alias="OK")
     name: str = Field(alias="Name", description="With its team before it, as ensembles may write it.")
@@ -94,7 +101,7 @@ class SecretDeleteRequest(Message):
 
     name: str = Field(alias="Name", min_length=1, max_length=100)
     team: str = Field("", alias="Team", max_length=130, description=TEAM)
-    force: bool = Field(False, alias="Force", description="Delete it although unfinished deployments use it.")
+    force: bool = Field(False, alias="Force", description="Delete it although it is in use.")
 
 
 class SecretDeleteResponse(Message):

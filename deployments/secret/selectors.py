@@ -1,23 +1,18 @@
-"""Secrets that a person may see or use, and the deployments that use them."""
+"""Secrets that a person may see or use."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
 from dataclasses import dataclass, field
 
-from django.db.models import Q, QuerySet, TextField
-from django.db.models.functions import Cast
+from django.db.models import Q, QuerySet
 
 from capabilities.models import Identity, TeamMembership
 from capabilities.people.services import team_ids
 from capabilities.rules.refusal import Refusal
 from capabilities.services import bound_to, sees_all
 from capabilities.token.rules.chains import covered
-from deployments.ensemble.secrets import names_in, secrets_of
-from deployments.models import Deployment, Secret
-from deployments.rules import states
-from deployments.version.selectors import earlier_in_use, ensemble_in, versions_in_use
+from deployments.models import Secret
 
 NEW = "/dms/node/deployment/new"
 
@@ -67,30 +62,3 @@ def usable_by(owner: Identity) -> Usable:
         else:
             usable.unclear[name] = sorted(row.full_name for row in several)
     return usable
-
-
-def users_of(secrets: Iterable[Secret]) -> dict[int, list[Deployment]]:
-    """Return the unfinished deployments that use each secret now or in going back, oldest first."""
-    wanted = list(secrets)
-    users: dict[int, list[Deployment]] = {row.pk: [] for row in wanted}
-    people = {row.owner_id for row in wanted if row.owner_id}
-    teams = {row.team_id for row in wanted if row.team_id}
-    members = TeamMembership.objects.filter(team__in=teams).values("identity")
-    rows = Deployment.objects.filter(Q(owner__in=people) | Q(owner__in=members), site="", delete_wanted=False)
-    # Few ensembles name secrets, and the others are not worth parsing.
-    rows = rows.filter(status__in=states.UNFINISHED)
-    versions = versions_in_use(rows)
-    naming = versions.annotate(text=Cast("ensemble", TextField())).filter(text__contains="secret")
-    named = defaultdict[str, set[str]](set)
-    for version, deployment in naming.values_list("pk", "deployment"):
-        named[deployment] |= names_in(ensemble_in(version))
-    for deployment, spec in earlier_in_use(rows):
-        named[deployment] |= secrets_of(spec)
-    usable: dict[int, Usable] = {}
-    for row in rows.filter(pk__in=named).select_related("owner", "team").order_by("created_at"):
-        if row.owner_id not in usable:
-            usable[row.owner_id] = usable_by(row.owner)
-        known = usable[row.owner_id].found
-        for key in {known[name].pk for name in named[row.pk] if name in known} & users.keys():
-            users[key].append(row)
-    return users

@@ -61,7 +61,7 @@ def test_a_secret_is_set_used_and_deleted_on_the_page(window: Visitor) -> None:
     page.get_by_role("button", name="Store").click()
     expect(page.get_by_text("Restarting with the new value: tool")).to_be_visible()
     row.get_by_role("button", name="Delete").click()
-    expect(page.get_by_role("dialog")).to_contain_text("tool uses it")
+    expect(page.get_by_role("dialog")).to_contain_text("It is used by tool.")
     looked_at(window, "secrets-delete")
     page.get_by_role("button", name="Delete it").click()
     expect(page.get_by_text("API_KEY is deleted")).to_be_visible()

@@ -29,13 +29,14 @@ from deployments.secret.messages import (
     SecretSetResponse,
     SecretUser,
 )
-from deployments.secret.selectors import secrets_visible_to, usable_by, users_of
+from deployments.secret.selectors import secrets_visible_to, usable_by
 from deployments.secret.services import (
     sealed_values,
     secret_set,
     secrets_given,
     secrets_missing,
 )
+from deployments.secret_users import User, kind_of, seen_by, users_of
 from deployments.selectors import lacks_on, visible_to
 from deployments.sharing.teams import own_team
 from node.actors.registry import Call, behavior
@@ -48,7 +49,7 @@ SHOWN = 10
     "/dms/node/deployment/secret/set", request=SecretSetRequest, response=SecretSetResponse, changes=True
 )
 def secret_store(call: Call, request: SecretSetRequest) -> SecretSetResponse:
-    """Store a secret of the caller or of a team, and say which deployments use it.
+    """Store a secret of the caller or of a team, and say which deployments, schedules and arrays use it.
 
     Containers get the new value at their next start.
     """
@@ -69,10 +70,10 @@ def _whose(call: Call, team: str) -> tuple[Identity | None, Team | None]:
     return (None, own_team(call.invoker, team, call.path)) if team else (call.invoker, None)
 
 
-def _restart(call: Call, secret: Secret, users: list[Deployment]) -> tuple[list[str], list[str]]:
+def _restart(call: Call, secret: Secret, users: list[User]) -> tuple[list[str], list[str]]:
     """Restart the allocations that run with a secret, as far as the caller may do so."""
     done, left = list[str](), list[str]()
-    for deployment in users:
+    for deployment in (one for one in users if isinstance(one, Deployment)):
         known = usable_by(deployment.owner).found
         running = deployment.allocations.filter(status=Allocation.Status.RUNNING)
         for row in running.select_related("deployment", "node"):
@@ -93,10 +94,8 @@ def _restart(call: Call, secret: Secret, users: list[Deployment]) -> tuple[list[
     return done, left
 
 
-def _told(identity: Identity, users: list[Deployment]) -> list[SecretUser]:
-    """Return the deployments that the identity may see. Those of other members of a team may be private."""
-    seen = set(visible_to(identity).filter(pk__in=[row.pk for row in users]).values_list("pk", flat=True))
-    return [SecretUser(id=row.pk, name=row.name) for row in users if row.pk in seen]
+def _told(identity: Identity, users: list[User]) -> list[SecretUser]:
+    return [SecretUser(id=one.pk, name=one.name, kind=kind_of(one)) for one in seen_by(identity, users)]
 
 
 @behavior("/dms/node/deployment/secret/list", request=SecretListRequest, response=SecretListResponse)
@@ -138,21 +137,26 @@ def secret_check(call: Call, request: SecretCheckRequest) -> SecretCheckResponse
     changes=True,
 )
 def secret_delete(call: Call, request: SecretDeleteRequest) -> SecretDeleteResponse:
-    """Delete a secret. The request is refused while an unfinished deployment uses it, unless it says `Force`."""
+    """Delete a secret. The request is refused while it is in use, unless it says `Force`."""
     owner, team = _whose(call, request.team)
     row = _find(Secret.objects.filter(owner=owner, team=team), request.name)
     users = users_of([row])[row.pk]
     if users and not request.force:
         seen = _told(call.invoker, users)
-        names = ", ".join(f"{one.name} ({one.id[:8]})" for one in seen[:SHOWN])
+        names = ", ".join(f"{one.called} ({one.id[:8]})" for one in seen[:SHOWN])
         others = f"{len(users) - len(seen)} of other people" if len(users) > len(seen) else ""
+        first = (
+            "delete the schedules and shut the rest down"
+            if "schedule" in map(kind_of, users)
+            else "shut them down"
+        )
         raise Refusal(
             "secret_in_use",
             f"{row.full_name} is used by {' and '.join(filter(None, (names, others)))}",
             status=409,
-            hint=f"shut them down first, or delete it with --force: their next start then fails ({DMS} secret delete "
+            hint=f"{first} first, or delete it with --force: their next start then fails ({DMS} secret delete "
             f"{row.name} --force)",
-            reasons=tuple(Reason("used", f"{one.name} uses it", one.id) for one in seen[:SHOWN]),
+            reasons=tuple(Reason("used", f"{one.called} uses it", one.id) for one in seen[:SHOWN]),
         )
     name = row.full_name
     row.delete()

@@ -21,8 +21,13 @@ team_option = click.option("--team", default="", metavar="ORG/TEAM", help="The s
 
 
 def users(listed: Sequence[dict[str, str]]) -> str:
-    """Return the names of deployments with the beginnings of their ids."""
-    return ", ".join(f"{one['Name']} ({one['ID'][:8]})" for one in listed)
+    """Return the names of a secret's users with the beginnings of their ids."""
+    return ", ".join(f"{_kind(one)}{one['Name']} ({one['ID'][:8]})" for one in listed)
+
+
+def _kind(user: dict[str, str]) -> str:
+    """Return the words before the name of a user that is no deployment. Earlier releases name only deployments."""
+    return "" if user.get("Kind", "deployment") == "deployment" else f"the {user['Kind']} "
 
 
 @verb(
@@ -52,8 +57,9 @@ def put(session: Session, name: str, file: str, restart: bool, team: str) -> Non
             out.line(f"restarting {one}")
         for one in answer["NotRestarted"]:
             out.line(f"not restarted: {one}")
-        if answer["UsedBy"] and not restart and not answer["New"]:
-            out.line(f"used by {users(answer['UsedBy'])}; they get the new value when they restart")
+        deployments = [one for one in answer["UsedBy"] if not _kind(one)]
+        if deployments and not restart and not answer["New"]:
+            out.line(f"used by {users(deployments)}; they get the new value when they restart")
             out.line(f"{DMS} secret set {name} --restart sets a value and restarts them")
 
     session.show(answer, people)
@@ -90,7 +96,7 @@ def _limited(stream: BinaryIO) -> bytes:
 
 @verb(
     "list",
-    help="List secrets with their owners, their last change, and the deployments that use them.",
+    help="List secrets with their owners, their last change, and what uses them.",
     group=secret,
 )
 def listing(session: Session) -> None:
@@ -115,7 +121,7 @@ def listing(session: Session) -> None:
     session.show(answer, people)
 
 
-@verb("delete", help="Delete a secret; refused while an unfinished deployment uses it.", group=secret)
+@verb("delete", help="Delete a secret; refused while a deployment, schedule or array uses it.", group=secret)
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Delete it nevertheless. What uses it cannot start again.")
 @team_option

@@ -15,7 +15,7 @@ from deployments.image.kept import image_ran, image_to_run, images_kept_on, imag
 from deployments.image.rules import Ran
 from deployments.models import Allocation, Secret
 from deployments.secret.given import values_renew, values_to_start
-from deployments.secret.selectors import users_of
+from deployments.secret_users import users_of
 from deployments.version import selectors
 from tests.unit.deployments import world
 from tests.unit.deployments.content.conftest import COMPOSE

@@ -12,8 +12,9 @@ from capabilities.models import AuditEntry, Identity
 from capabilities.people.services import organisation_member, organisation_new, team_member, team_new
 from capabilities.rules.refusal import Refusal
 from capabilities.services import identity_for_user
-from deployments.models import Deployment, Secret
+from deployments.models import Array, Deployment, Secret
 from deployments.rules import states
+from deployments.secret.rules.registries import login_name, registry_of
 from deployments.secret.services import covers_of, secrets_given, values_before, values_of
 from dmsweb.accounts.roles import role_get
 from dmsweb.accounts.services import user_create
@@ -161,3 +162,50 @@ def test_the_log_hides_the_values_of_all_attempts(place: Place) -> None:
     assert before is not None and before["KEY"].data == b"second-value"
     assert values_before(row, {"KEY", "OTHER"}) is None
     assert deployment.status in states.UNFINISHED
+
+
+def used_by(place: Place, who: Identity) -> dict[str, list[tuple[str, str]]]:
+    listed = place.ask(who, "secret/list")["Secrets"]
+    return {item["Name"]: [(one["Kind"], one["Name"]) for one in item["UsedBy"]] for item in listed}
+
+
+def test_schedules_and_arrays_use_a_secret_before_they_have_a_deployment(place: Place, client: Any) -> None:
+    place.set(place.alice, "KEY")
+    schedule = place.ask(place.alice, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="nightly")
+    array = place.ask(place.alice, "array/new", Ensemble=using("KEY"), Indices="0-1", Name="sweep")
+    assert not Deployment.objects.exists()
+    assert used_by(place, place.alice) == {"KEY": [("schedule", "nightly"), ("array", "sweep")]}
+    assert place.set(place.alice, "KEY", Restart=True)["Restarted"] == []
+    with pytest.raises(Refusal, match=r"KEY is used by the schedule nightly .* the array sweep"):
+        place.ask(place.alice, "secret/delete", Name="KEY")
+    client.force_login(place.alice.user)
+    page = client.get("/secrets/").content.decode()
+    assert f'the schedule <a href="/schedules/{schedule["Schedule"]["ID"]}/">' in page
+    assert f'the array <a href="/deployments/arrays/{array["Array"]["ID"]}/">' in page
+    assert "It is used by the schedule nightly, the array sweep." in page
+    Array.objects.update(state=states.ArrayState.CANCELLED)
+    place.ask(place.alice, "schedule/delete", ID="nightly")
+    assert place.ask(place.alice, "secret/delete", Name="KEY")["UsedBy"] == []
+
+
+def test_a_scheduled_command_uses_the_secrets_of_its_service_its_own_and_the_login(place: Place) -> None:
+    login = login_name(registry_of("alpine"))
+    for name in ("KEY", "OWN", "OTHER"):
+        place.set(place.alice, name)
+    deployment = place.deploy(place.alice, "KEY")
+    command = {"ID": deployment.pk, "Service": "one", "Environment": ["A=${secret:OWN}"]}
+    place.ask(place.alice, "schedule/set", OneOff=command, When="@daily", Name="dump")
+    Deployment.objects.update(status="Completed")
+    dump = [("schedule", "dump")]
+    assert used_by(place, place.alice) == {"KEY": dump, "OWN": dump, "OTHER": []}
+    place.set(place.alice, login, "alice:password")
+    assert used_by(place, place.alice)[login] == dump
+
+
+def test_the_private_schedule_of_another_member_keeps_a_secret_and_is_not_named(place: Place) -> None:
+    team(place, "deployer")
+    place.set(place.alice, "KEY", Team="lab/vision")
+    place.ask(place.bob, "schedule/set", Ensemble=using("KEY"), When="@daily", Name="private")
+    assert used_by(place, place.alice) == {"KEY": []}
+    with pytest.raises(Refusal, match="used by 1 of other people"):
+        place.ask(place.alice, "secret/delete", Name="KEY", Team="lab/vision")

@@ -6,14 +6,15 @@ from django.contrib import messages
 from django.contrib.auth.decorators import login_required
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import get_object_or_404, redirect, render
+from django.urls import path
 from django.views.decorators.cache import never_cache
 from django.views.decorators.debug import sensitive_post_parameters
 from django.views.decorators.http import require_http_methods, require_POST
 
 from capabilities.caller import identity_of
 from capabilities.rules.refusal import Refusal
-from deployments.secret.selectors import demand_own_secret, secrets_visible_to, users_of
-from deployments.selectors import visible_to
+from deployments.secret.selectors import demand_own_secret, secrets_visible_to
+from deployments.secret_users import kind_of, seen_by, users_of
 from deployments.sharing.teams import own_teams
 from node.actors import invocation
 from node.pages.requests import demand, invoke, refusals_told
@@ -47,7 +48,7 @@ def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
     )
     rows = list(listing.page.object_list)
     users = users_of(rows)
-    seen = set(visible_to(identity).filter(pk__in=[one.pk for of in users.values() for one in of]))
+    seen = set(seen_by(identity, [one for of in users.values() for one in of]))
     teams = own_teams(identity, SET)
     may_delete = invocation.may(identity, DELETE)
     context = {
@@ -55,7 +56,7 @@ def _page(request: HttpRequest, refusal: Refusal | None = None) -> HttpResponse:
         "rows": [
             (
                 row,
-                [one for one in users[row.pk] if one in seen],
+                [(kind_of(one), one) for one in users[row.pk] if one in seen],
                 may_delete and (row.owner_id == identity.pk or str(row.team) in teams),
             )
             for row in rows
@@ -84,10 +85,11 @@ def _set(request: HttpRequest) -> HttpResponse:
     except Refusal as refusal:
         return _page(request, refusal)
     messages.success(request, f"{answer['Name']} is {'stored' if answer['New'] else 'changed'}.")
+    deployments = [one["Name"] for one in answer["UsedBy"] if one["Kind"] == "deployment"]
     if answer["Restarted"]:
         messages.info(request, f"Restarting with the new value: {', '.join(answer['Restarted'])}.")
-    elif answer["UsedBy"] and not answer["New"]:
-        names = ", ".join(one["Name"] for one in answer["UsedBy"])
+    elif deployments and not answer["New"]:
+        names = ", ".join(deployments)
         messages.info(request, f"Deployments that use it get the new value when they restart: {names}.")
     for text in answer["NotRestarted"]:
         messages.warning(request, f"Not restarted: {text}.")
@@ -105,3 +107,9 @@ def secret_delete(request: HttpRequest, pk: int) -> HttpResponse:
         invoke(request, DELETE, {"Name": row.name, "Team": str(row.team or ""), "Force": force})
         messages.info(request, f"{row.full_name} is deleted.")
     return redirect("secrets")
+
+
+urlpatterns = [
+    path("", secret_list, name="secrets"),
+    path("<int:pk>/delete/", secret_delete, name="secret-delete"),
+]

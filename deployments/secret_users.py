@@ -1,0 +1,102 @@
+"""The deployments, schedules and arrays that use a secret, and which of them a person may see."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from typing import Literal
+
+from django.db.models import Q, TextField
+from django.db.models.functions import Cast
+
+from capabilities.models import Identity, TeamMembership
+from capabilities.rules.refusal import Refusal
+from deployments.array.selectors import arrays_visible_to
+from deployments.ensemble.document import ensemble_of
+from deployments.ensemble.secrets import names_in, secrets_of
+from deployments.models import Array, Deployment, Schedule, Secret
+from deployments.rules import states
+from deployments.schedule.checks import work_of
+from deployments.schedule.selectors import schedules_visible_to
+from deployments.secret.rules.registries import host_in
+from deployments.secret.selectors import Usable, usable_by
+from deployments.secret.services import with_logins
+from deployments.selectors import visible_to
+from deployments.version.selectors import earlier_in_use, ensemble_in, versions_in_use
+
+User = Deployment | Schedule | Array
+Kind = Literal["deployment", "schedule", "array"]
+# Few ensembles name secrets, and the others are not worth parsing.
+TEXT = Cast("ensemble", TextField())
+NAMING = Q(text__contains="secret")
+
+
+def kind_of(user: User) -> Kind:
+    """Return the word for a user, which is also the name of its page's route."""
+    if isinstance(user, Deployment):
+        return "deployment"
+    return "schedule" if isinstance(user, Schedule) else "array"
+
+
+def users_of(secrets: Iterable[Secret]) -> dict[int, list[User]]:
+    """Return the schedules, running arrays and unfinished deployments that use each secret, each kind oldest first."""
+    wanted = list(secrets)
+    users: dict[int, list[User]] = {row.pk: [] for row in wanted}
+    members = TeamMembership.objects.filter(team__in={row.team_id for row in wanted if row.team_id})
+    people = Q(owner__in={row.owner_id for row in wanted if row.owner_id})
+    people |= Q(owner__in=members.values("identity"))
+    logins = any(host_in(row.name) for row in wanted)
+    usable: dict[int, Usable] = {}
+    for user, names in (*_later(people, logins=logins), *_deployed(people)):
+        if user.owner_id not in usable:
+            usable[user.owner_id] = usable_by(user.owner)
+        known = usable[user.owner_id].found
+        for key in {known[name].pk for name in names if name in known} & users.keys():
+            users[key].append(user)
+    return users
+
+
+def _deployed(people: Q) -> Iterator[tuple[User, set[str]]]:
+    """Yield unfinished deployments with the secrets that they need now or in going back."""
+    rows = Deployment.objects.filter(people, site="", delete_wanted=False, status__in=states.UNFINISHED)
+    naming = versions_in_use(rows).annotate(text=TEXT).filter(NAMING)
+    named = defaultdict[str, set[str]](set)
+    for version, deployment in naming.values_list("pk", "deployment"):
+        named[deployment] |= names_in(ensemble_in(version))
+    for deployment, spec in earlier_in_use(rows):
+        named[deployment] |= secrets_of(spec)
+    for row in rows.filter(pk__in=named).select_related("owner", "team").order_by("created_at"):
+        yield row, named[row.pk]
+
+
+def _later(people: Q, *, logins: bool) -> Iterator[tuple[User, set[str]]]:
+    """Yield schedules and arrays with the secrets of their next deployment. With `logins`, also those of registries."""
+    schedules = Schedule.objects.alias(text=TEXT).filter(people, service=None)
+    arrays = Array.objects.alias(text=TEXT).filter(people, state=states.ArrayState.RUNNING)
+    if not logins:  # no text names a login: a deployment gets it when it is submitted
+        schedules, arrays = schedules.filter(NAMING | ~Q(one_off={})), arrays.filter(NAMING)
+    rows: list[Schedule | Array] = [
+        *schedules.select_related("owner").order_by("created_at"),
+        *arrays.select_related("owner").order_by("created_at"),
+    ]
+    for row in rows:
+        with suppress(Refusal):  # a one-off whose deployment or service is gone starts nothing
+            if isinstance(row, Schedule):
+                ensemble = work_of(row, dependencies=False).given.parsed.required()
+            else:
+                ensemble = ensemble_of(row.ensemble)
+            yield row, names_in(with_logins(row.owner, ensemble) if logins else ensemble)
+
+
+def seen_by(identity: Identity, users: Sequence[User]) -> list[User]:
+    """Return the users that an identity may see. Those of other members of a team may be private."""
+    visible = {"deployment": visible_to, "schedule": schedules_visible_to, "array": arrays_visible_to}
+    keys = defaultdict[str, set[str]](set)
+    for user in users:
+        keys[kind_of(user)].add(user.pk)
+    seen = {
+        kind: set(visible[kind](identity).filter(pk__in=asked).values_list("pk", flat=True))
+        for kind, asked in keys.items()
+    }
+    return [user for user in users if user.pk in seen[kind_of(user)]]
