@@ -10,6 +10,7 @@ from django.urls import get_resolver
 
 from deployments.models import Deployment
 from dmsweb.accounts.roles import role_assign, role_set
+from dmsweb.middleware import SecurityPolicyMiddleware
 from dmsweb.pages.search import SHOWN
 
 
@@ -103,12 +104,14 @@ def test_an_internal_error_has_a_styled_page_without_the_database(rf):
     assert b'rel="stylesheet"' in answer.content
 
 
-def test_an_internal_error_has_a_plain_page_without_the_static_files(rf, settings, tmp_path):
+def test_an_internal_error_brings_its_own_style_without_the_static_files(rf, settings, tmp_path):
     settings.STATIC_ROOT = tmp_path
     settings.STORAGES = {
         "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.ManifestStaticFilesStorage"}
     }
-    answer = get_resolver().resolve_error_handler(500)(rf.get("/"))
+    answer = SecurityPolicyMiddleware(get_resolver().resolve_error_handler(500))(rf.get("/"))
     assert answer.status_code == 500
     assert b"Internal error" in answer.content
     assert b'rel="stylesheet"' not in answer.content
+    (nonce,) = re.findall(r'<style nonce="(.+?)">', answer.content.decode())
+    assert f"'nonce-{nonce}'" in answer["Content-Security-Policy"]
