@@ -9,13 +9,12 @@ import click
 
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.accounts.consent import machines
+from dmsweb.cli.common.lacking import is_lacking
 from dmsweb.cli.common.output import Output
 from dmsweb.cli.common.session import Session, verb
 from node.capability.rules.money import ABOVE_LIMIT, Money, Unclear
 
 PRICE = "/dms/node/deployment/price"
-# Sites of earlier releases do not know the question, and some tokens may only deploy.
-NOT_ASKED = (403, 404)
 
 agreed = click.option("--yes", is_flag=True, help="Deploy whatever it costs, without a question.")
 
@@ -53,7 +52,8 @@ def consent(session: Session, ensemble: str | dict[str, Any], *, yes: bool, own:
     try:
         why = session.call(PRICE, {"Ensemble": ensemble, **machines(own=own)}).get("Ask")
     except Refusal as refusal:
-        if refusal.status in NOT_ASKED:
+        # Sites of earlier releases do not know the question, and some tokens may only deploy.
+        if is_lacking(refusal):
             return False
         raise
     if why:

@@ -14,6 +14,7 @@ from deployments.rules.states import Desired
 from dmsweb.cli.accounts.price import agreed, call_agreed
 from dmsweb.cli.change.versions import update_cancelled
 from dmsweb.cli.common.completion import deployment_names, deployments_argument
+from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT, EXIT_UNKNOWN, Output
 from dmsweb.cli.common.session import Session, verb
@@ -82,10 +83,9 @@ def _await_end(session: Session, deployment: str, timeout: float, answer: dict[s
 
 def _await_asked_stop(session: Session, deployment: str, timeout: float) -> None:
     """Wait for a stop that is under way. Docker's `stop` returns at the end, so scripts go on with `rm` or `start`."""
-    try:
+    found: dict[str, Any] = {}
+    with unless_lacking():  # the verb's own call says what is wrong
         found = session.deployment(deployment)
-    except Refusal:
-        return  # the verb's own call says what is wrong
     if found.get("desired") == Desired.STOP and found["status"] not in TERMINAL:
         session.output.log(f"waiting until {found['name']} has stopped")
         _await_end(session, found["id"], timeout, {})
@@ -258,10 +258,9 @@ def restart(session: Session, words: tuple[str, ...], wait: bool, timeout: float
 
 def _has_one(session: Session, deployment: str) -> bool:
     """Return whether a deployment has one allocation, which sites of earlier releases can restart, too."""
-    try:
+    with unless_lacking():
         return len(instances(session, session.deployment(deployment)["id"])) == 1
-    except Refusal:
-        return False
+    return False
 
 
 def _events(session: Session, deployment_id: str) -> int:

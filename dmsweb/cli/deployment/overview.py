@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from deployments.rules.states import UNFINISHED
 from dmsweb.cli.array.reading import LIST, arrays_table
+from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.listing import age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
@@ -87,18 +87,16 @@ def print_deployments(session: Session, columns: tuple[str, ...], *, ended: bool
 
 def _arrays(session: Session, *, ended: bool) -> list[Item]:
     """Return the newest arrays. Sites of earlier releases have none, and some tokens may not list them."""
-    try:
+    with unless_lacking():
         return list(session.call(LIST, {"Running": not ended, "Limit": NEWEST})["Arrays"])
-    except Refusal:
-        return []
+    return []
 
 
 def _schedules(session: Session) -> list[Item]:
     """Return the schedules, whose runs are in no list. Some sites and tokens have none, as with arrays."""
-    try:
+    with unless_lacking():
         return [one for one in session.call(SCHEDULES, {"Limit": NEWEST})["Schedules"] if not one["Service"]]
-    except Refusal:
-        return []
+    return []
 
 
 @verb("ls", help="List the newest deployments, also those that have ended.")

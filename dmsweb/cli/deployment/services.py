@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import textwrap
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any
 
 import click
@@ -12,6 +11,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from dmsweb.cli.common.completion import deployment_names
+from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.listing import WIDTH, age
 from dmsweb.cli.common.output import Output, table
 from dmsweb.cli.common.session import Session, verb
@@ -58,7 +58,7 @@ def copies_of(session: Session, deployment: str, names: Sequence[str]) -> list[s
     The site says what is wrong with another name.
     """
     rows: list[Row] = []
-    with suppress(Refusal):  # a token may allow the behavior, and no list
+    with unless_lacking():  # a token may allow the behavior, and no list
         rows = instances(session, session.deployment(deployment)["id"]) if names else []
     rows.sort(key=lambda row: row["status"] != "running")
     found = ([full_name(row) for row in rows if is_called(row, name)] or [name] for name in names)

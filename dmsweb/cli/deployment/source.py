@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -21,6 +20,7 @@ from deployments.rules.names import NAME_MAX, name_of
 from deployments.translate import LEFT_OUT, Outline, Translation, outline, services_of, variables_at
 from deployments.translate.allowed import allowance_of, with_one_command
 from deployments.translate.compose import OF_SERVICE
+from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment.project import DOTENV, NAMES
 from dmsweb.cli.deployment.reading import ensemble_text, warned
@@ -220,7 +220,7 @@ def _grouped(name: str, problems: Sequence[Problem]) -> list[tuple[list[str], st
 
 def _lowest_port(session: Session) -> int:
     """Return the lowest public port that a node of the site offers to its own people."""
-    with suppress(Refusal):
+    with if_answered(session.output, "the public ports of the site are not known"):
         offered = [str(node["public_ports"]["own_site"]) for node in session.pages("/nodes/")]
         return min(int(ports.partition("-")[0]) for ports in offered)
     return NUMBERS.port_own_from
@@ -228,7 +228,7 @@ def _lowest_port(session: Session) -> int:
 
 def _allowed(session: Session) -> frozenset[str]:
     """Return what the host node allows the caller. What it allows only to the caller's teams is not known here."""
-    with suppress(Refusal):
+    with if_answered(session.output, "your allowances are not known"):
         rows = session.call("/dms/allowance/list")["Allowances"]
         me = session.get("/me/")["did"]
         return frozenset(

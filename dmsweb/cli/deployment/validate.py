@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import click
 
-from capabilities.rules.refusal import Refusal
 from deployments.ensemble.parse import Parsed
 from deployments.ensemble.problems import Problem
 from deployments.ensemble.secrets import secrets_of
 from deployments.translate import Translation
+from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.reading import check, problem_line
@@ -56,10 +56,9 @@ def _with_secrets(session: Session, parsed: Parsed) -> Parsed:
     named = {path: sorted(names) for path, names in found.items() if names}
     if not named:
         return parsed
-    try:
+    missing = []
+    with if_answered(session.output, "the secrets were not checked"):
         missing = session.call("/dms/node/deployment/secret/check", {"Named": named})["Missing"]
-    except Refusal:
-        return parsed
     errors = tuple(Problem(one["path"], 0, 0, one["message"], one["hint"]) for one in missing)
     return replace(parsed, ensemble=None, errors=errors) if errors else parsed
 

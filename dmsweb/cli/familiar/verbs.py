@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 
 import click
 
 from capabilities.rules.product import DMS
-from capabilities.rules.refusal import Refusal
 from capabilities.rules.version import version as own_version
 from dmsweb.cli.common.completion import deployments_argument
+from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.options import Seconds
 from dmsweb.cli.common.output import EXIT_FAILED, EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session, verb
@@ -60,7 +59,7 @@ def _exit_code(session: Session, key: str, status: str) -> int:
 def version(session: Session) -> None:
     """Print the releases. A site that does not answer is left out."""
     machines: dict[str, str] = {}
-    with suppress(Refusal):
+    with if_answered(session.output, "the releases of the machines are not known"):
         nodes = session.pages("/nodes/")
         machines = {node["name"]: node["release"] for node in nodes if node.get("release")}
     lines = [f"dms {own_version()}", *(f"machine {name}: {release}" for name, release in machines.items())]

@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from socket import gethostname
 from typing import Any
@@ -16,6 +15,7 @@ import click
 
 from capabilities.rules.product import DMS, INSTALLED, ROOT
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.launch import control
@@ -182,10 +182,9 @@ def status(session: Session) -> None:
 def _nodes(session: Session, document: dict[str, Any]) -> list[dict[str, Any]]:
     if not document["ready"] or session.url:
         return []
-    try:
+    with if_answered(session.output, "the machines of the site are not known"):
         return list(session.get("/nodes/")["items"])
-    except Refusal:
-        return []
+    return []
 
 
 def _sandbox_of_site(session: Session) -> Check | None:
@@ -215,7 +214,7 @@ def _firewall_of_site(session: Session) -> Check:
 def _backups_of_site(session: Session) -> Check:
     """Return how the backups of the running site stand."""
     if control.status(session.home)["ready"] and not session.url:
-        with suppress(Refusal):
+        with if_answered(session.output, "the state of the backups is not known"):
             return backups.standing(session.call("/dms/backup/status"))
     return backups.standing(None)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -11,6 +10,7 @@ import click
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.logs.query import PREVIOUS
+from dmsweb.cli.common.lacking import unless_lacking
 from dmsweb.cli.common.output import EXIT_FAILED
 from dmsweb.cli.common.session import Session, verb
 from dmsweb.cli.deployment.project import meant_with_services
@@ -114,7 +114,7 @@ def _answers(
     }
     listed = copies_of(session, deployment, names)
     if not names:
-        with suppress(Refusal):  # a token may allow the behavior, and no list
+        with unless_lacking():  # a token may allow the behavior, and no list
             listed = [full_name(row) for row in instances(session, session.deployment(deployment)["id"])]
     answers = {
         name: session.call("/dms/node/deployment/logs", payload | {"AllocationName": name})

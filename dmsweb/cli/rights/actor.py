@@ -18,6 +18,7 @@ import click
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
+from dmsweb.cli.common.lacking import if_answered
 from dmsweb.cli.common.output import EXIT_FAILED, Output, table
 from dmsweb.cli.common.session import Session, verb, verbs
 
@@ -281,13 +282,11 @@ def _folded(name: str) -> str:
 
 def _schema(session: Session, path: str, *, remote: bool) -> dict[str, Any]:
     """Return the schema of a request. For a remote behavior that this site does not know, return an empty one."""
-    try:
-        found: dict[str, Any] = _entry(session, path)["request"]
-    except Refusal:
-        if not remote:
-            raise
-        return {}
-    return found
+    if not remote:
+        return dict(_entry(session, path)["request"])
+    with if_answered(session.output, f"the members of {path} are not known"):
+        return dict(_entry(session, path)["request"])
+    return {}
 
 
 def _entry(session: Session, path: str) -> dict[str, Any]:

@@ -11,13 +11,18 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
+from capabilities.rules.refusal import Refusal
+from dmsweb.cli.array.reading import LIST
 from dmsweb.cli.common.command_line import split_of
 from dmsweb.cli.common.listing import fitted
+from dmsweb.cli.common.output import EXIT_TIMED_OUT
 from dmsweb.cli.common.session import Session
 from dmsweb.cli.deployment import terminal
 from dmsweb.cli.deployment.execute import EXEC
 from dmsweb.cli.main import run
 from dmsweb.cli.run.run import run as run_verb
+from dmsweb.cli.run.schedule_lines import SCHEDULES
+from tests.unit.deployments.secret.test_secrets import using
 from tests.unit.dmsweb.elsewhere import Spread
 
 # Each way to write an option of `run`, with the parameter that it sets and its value.
@@ -164,3 +169,50 @@ def test_help_with_a_verb_prints_its_help(words: list[str], capsys) -> None:
     expected = capsys.readouterr().out
     assert run(["help", *words]) == 0
     assert capsys.readouterr().out == expected
+
+
+SILENT = Refusal("timed_out", "the site did not answer in time")
+LACKING = [
+    Refusal("not_authorized", "not yours", status=403),
+    Refusal("unknown_behavior", "none", status=404),
+]
+
+
+def refuse(monkeypatch: pytest.MonkeyPatch, method: str, begins: str, refusal: Refusal) -> None:
+    """Let the site refuse the requests whose path begins so."""
+    answer = getattr(Session, method)
+
+    def refusing(session: Session, path: str, *payload: Any, **params: Any) -> Any:
+        if path.startswith(begins):
+            raise refusal
+        return answer(session, path, *payload, **params)
+
+    monkeypatch.setattr(Session, method, refusing)
+
+
+@pytest.mark.parametrize("path", [LIST, SCHEDULES])
+@pytest.mark.parametrize("refusal", [SILENT, *LACKING], ids=lambda one: one.code)
+def test_ps_is_silent_only_about_lists_that_are_lacking(asked, monkeypatch, capsys, path, refusal) -> None:
+    refuse(monkeypatch, "call", path, refusal)
+    told = refusal is SILENT
+    assert (run(["ps"]) != 0, refusal.detail in capsys.readouterr().err) == (told, told)
+
+
+@pytest.mark.parametrize("line", ["restart wide", "restart wide db", "logs wide --json"])
+def test_a_verb_does_not_guess_the_allocations_when_the_site_is_silent(
+    asked, monkeypatch, capsys, line
+) -> None:
+    refuse(monkeypatch, "get", "/deployments/", SILENT)
+    assert (run(line.split()), SILENT.detail in capsys.readouterr().err) == (EXIT_TIMED_OUT, True)
+
+
+@pytest.mark.parametrize(
+    "refusal", [SILENT, Refusal("site_down", "no site runs", status=503), *LACKING], ids=lambda one: one.code
+)
+def test_validate_says_when_a_fault_left_the_secrets_unchecked(
+    asked, monkeypatch, capsys, tmp_path, refusal
+) -> None:
+    (tmp_path / "one.yaml").write_text(using("KEY"))
+    refuse(monkeypatch, "call", "/dms/node/deployment/secret/check", refusal)
+    assert run(["validate", "one.yaml"]) == 0
+    assert ("the secrets were not checked" in capsys.readouterr().err) is (refusal is SILENT)
