@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import date, datetime, tzinfo
+from datetime import datetime, tzinfo
+from functools import partial
 from typing import Final
 
-from deployments.usage.rules import Amounts, Line, Period, in_unit, shown, unit_of
+from deployments.usage.rules import Amounts, Line, Period, shown, unit_of
+from node.pages.rules.columns import Course, day_label, drawn
 
 # Further lines share one colour.
 COLOURS: Final = 4
 ROWS_SHOWN: Final = 6
-LABELS_SHOWN: Final = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,30 +70,6 @@ def shares(lines: Sequence[Line], resource: Resource) -> list[Share]:
     return bars
 
 
-@dataclass(frozen=True, slots=True)
-class Block:
-    """The part of one series in a column, in percent of the chart from its upper left corner."""
-
-    x: float
-    y: float
-    width: float
-    height: float
-    colour: int
-    text: str
-
-
-@dataclass(frozen=True, slots=True)
-class Course:
-    """A chart with a column for each hour or day. Marks of the axes are a position in percent and a text."""
-
-    title: str
-    summary: str
-    blocks: list[Block]
-    legend: list[tuple[str, str]]
-    amounts: list[tuple[float, str]]
-    times: list[tuple[float, str]]
-
-
 def course(
     lines: Sequence[Line], resource: Resource, period: Period, steps: Sequence[datetime], zone: tzinfo
 ) -> Course:
@@ -104,40 +80,15 @@ def course(
     return columns(resource, series, labels, each="hour" if period is Period.DAY else "day")
 
 
-def day_label(day: date) -> str:
-    """Return the mark of a day on the axis."""
-    return f"{day.day} {day:%b}"
-
-
 def columns(
     resource: Resource, series: Sequence[tuple[str, Sequence[float]]], labels: Sequence[str], *, each: str
 ) -> Course:
     """Return a column for each label. A series is a name with a value for each label; one value must be above 0."""
-    name = resource.reserved
-    sums = [sum(column) for column in zip(*(values for _, values in series), strict=True)]
-    unit, factor = unit_of(name, max(sums))
-    top = _round_up(max(sums) * factor) / factor
-    slot = 100 / len(labels)
-    blocks = []
-    for index, label in enumerate(labels):
-        y = 100.0
-        for colour, (who, values) in enumerate(series):
-            if height := 100 * values[index] / top:
-                y -= height
-                text = f"{label}, {who}: {shown(name, values[index], now=False)}"
-                place = ((index + 0.15) * slot, y, 0.7 * slot, height)
-                x, at, width, high = (round(value, 2) for value in place)
-                blocks.append(Block(x, at, width, high, colour, text))
-    peak = sums.index(max(sums))
-    every = math.ceil(len(labels) / LABELS_SHOWN)
-    return Course(
-        title=f"{unit[0].upper()}{unit[1:]}s reserved each {each}",
-        summary=f"{shown(name, sum(sums), now=False)} in all. The busiest {each} was {labels[peak]}, "
-        f"with {shown(name, sums[peak], now=False)}.",
-        blocks=blocks,
-        legend=[(who, shown(name, sum(values), now=False)) for who, values in series],
-        amounts=[(100 - part, in_unit(top * factor * part / 100)) for part in (0, 50, 100)],
-        times=[(round((index + 0.5) * slot, 2), labels[index]) for index in range(len(labels))[::-every]],
+    sums = (sum(column) for column in zip(*(values for _, values in series), strict=True))
+    unit, factor = unit_of(resource.reserved, max(sums))
+    title = f"{unit[0].upper()}{unit[1:]}s reserved each {each}"
+    return drawn(
+        title, series, labels, partial(shown, resource.reserved, now=False), each=each, factor=factor
     )
 
 
@@ -157,9 +108,3 @@ def _series(
         )
         for name, group in groups
     ]
-
-
-def _round_up(value: float) -> float:
-    """Return a round number that is no less than `value`, and whose half is round, too."""
-    power = 10.0 ** math.floor(math.log10(value))
-    return next(power * digit for digit in (1, 2, 3, 4, 6, 8, 10) if power * digit >= value * 0.9999)

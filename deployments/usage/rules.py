@@ -11,6 +11,7 @@ from typing import Final
 from deployments.rules.hours import HOUR, MIB, hour_of
 from node.machine.rules.quantities import show_bytes
 from node.machine.rules.resources import Resources
+from node.pages.rules.formats import in_unit
 
 
 class Period(StrEnum):
@@ -104,14 +105,6 @@ def unit_of(name: str, value: float) -> tuple[str, int]:
     if value >= 1:
         return f"{thing}-hour", 1
     return (f"{thing}-minute", 60) if value * 60 >= 1 else (f"{thing}-second", 3_600)
-
-
-def in_unit(value: float) -> str:
-    """Write a number with as many digits as people say: `1,200`, `35`, `1.5`, `0.25`, `< 0.01`."""
-    if 0 < value < 0.005:
-        return "< 0.01"
-    text = f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
-    return text.rstrip("0").rstrip(".") if "." in text else text
 
 
 def shown(name: str, value: float, *, now: bool) -> str:

@@ -26,8 +26,8 @@ from deployments.usage.rules import Amounts, By, Line, Period, shown, steps_of
 from deployments.usage.selectors import usage_of
 from node.actors import invocation
 from node.models import Node
-from node.pages.lists import comma_separated
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.rules.spreadsheets import comma_separated
 from node.pages.stored import PAGE_ROWS
 
 LIST = "/dms/node/usage/list"

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -19,6 +17,7 @@ from rest_framework.response import Response
 from rest_framework.serializers import BaseSerializer
 
 from capabilities.rules.refusal import Refusal
+from node.pages.rules.spreadsheets import comma_separated
 
 
 def listed(serializer: type[BaseSerializer[Any]]) -> Callable[[Any], Any]:
@@ -35,31 +34,11 @@ def page_of(view: GenericAPIView[Any], rows: QuerySet[Any]) -> Response:
 
 ROWS_MAX = 50_000
 TYPES = {"jsonl": "application/x-ndjson", "csv": "text/csv; charset=utf-8"}
-# A spreadsheet takes a cell that begins like this for a formula.
-FORMULA = ("=", "+", "-", "@", "\t", "\r")
 
 
 def json_lines(rows: Iterable[Mapping[str, Any]]) -> str:
     """Return one JSON object a line."""
     return "".join(json.dumps(row, ensure_ascii=False, default=str) + "\n" for row in rows)
-
-
-def comma_separated(rows: Iterable[Mapping[str, Any]]) -> str:
-    """Return a table with a header. Nested values are JSON, and no cell is a formula for a spreadsheet."""
-    out = io.StringIO()
-    writer = csv.writer(out)
-    head: list[str] = []
-    for row in rows:
-        if not head:
-            head = list(row)
-            writer.writerow(head)
-        writer.writerow(_cell(row[name]) for name in head)
-    return out.getvalue()
-
-
-def _cell(value: Any) -> str:
-    text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value or "")
-    return f"'{text}" if text.startswith(FORMULA) else text
 
 
 class Exported:

@@ -68,3 +68,11 @@ def short(text: str) -> str:
 def count(number: int, noun: str) -> str:
     """Return a number with its noun: `1 node`, `3 nodes`."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def in_unit(value: float) -> str:
+    """Write a number with as many digits as people say: `1,200`, `35`, `1.5`, `0.25`, `< 0.01`."""
+    if 0 < value < 0.005:
+        return "< 0.01"
+    text = f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
+    return text.rstrip("0").rstrip(".") if "." in text else text

@@ -1,0 +1,87 @@
+"""A chart with a column for each hour or day, as sizes and text. Pages draw it without a script."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import date
+from typing import Final
+
+from node.pages.rules.formats import in_unit
+
+LABELS_SHOWN: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """The part of one series in a column, in percent of the chart from its upper left corner."""
+
+    x: float
+    y: float
+    width: float
+    height: float
+    colour: int
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Course:
+    """A chart with a column for each hour or day. Marks of the axes are a position in percent and a text."""
+
+    title: str
+    summary: str
+    blocks: list[Block]
+    legend: list[tuple[str, str]]
+    amounts: list[tuple[float, str]]
+    times: list[tuple[float, str]]
+
+
+def day_label(day: date) -> str:
+    """Return the mark of a day on the axis."""
+    return f"{day.day} {day:%b}"
+
+
+def drawn(
+    title: str,
+    series: Sequence[tuple[str, Sequence[float]]],
+    labels: Sequence[str],
+    words: Callable[[float], str],
+    *,
+    each: str,
+    factor: float = 1,
+) -> Course:
+    """Return a column for each label. A series is a name with a value for each label; one value must be above 0.
+
+    `words` writes a value with its unit. The axis shows the values times `factor`.
+    """
+    sums = [sum(column) for column in zip(*(values for _, values in series), strict=True)]
+    top = _round_up(max(sums) * factor) / factor
+    slot = 100 / len(labels)
+    blocks = []
+    for index, label in enumerate(labels):
+        y = 100.0
+        for colour, (who, values) in enumerate(series):
+            if height := 100 * values[index] / top:
+                y -= height
+                text = f"{label}, {who}: {words(values[index])}"
+                place = ((index + 0.15) * slot, y, 0.7 * slot, height)
+                x, at, width, high = (round(value, 2) for value in place)
+                blocks.append(Block(x, at, width, high, colour, text))
+    peak = sums.index(max(sums))
+    every = math.ceil(len(labels) / LABELS_SHOWN)
+    return Course(
+        title=title,
+        summary=f"{words(sum(sums))} in all. The busiest {each} was {labels[peak]}, "
+        f"with {words(sums[peak])}.",
+        blocks=blocks,
+        legend=[(who, words(sum(values))) for who, values in series],
+        amounts=[(100 - part, in_unit(top * factor * part / 100)) for part in (0, 50, 100)],
+        times=[(round((index + 0.5) * slot, 2), labels[index]) for index in range(len(labels))[::-every]],
+    )
+
+
+def _round_up(value: float) -> float:
+    """Return a round number that is no less than `value`, and whose half is round, too."""
+    power = 10.0 ** math.floor(math.log10(value))
+    return next(power * digit for digit in (1, 2, 3, 4, 6, 8, 10) if power * digit >= value * 0.9999)

@@ -1,0 +1,35 @@
+"""Tables as CSV."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+from collections.abc import Iterable, Mapping
+from typing import IO, Any
+
+# A spreadsheet takes a cell that begins like this for a formula.
+FORMULA = ("=", "+", "-", "@", "\t", "\r")
+
+
+def comma_separated(rows: Iterable[Mapping[str, Any]]) -> str:
+    """Return the text that `write_table` writes."""
+    out = io.StringIO()
+    write_table(out, rows)
+    return out.getvalue()
+
+
+def write_table(out: IO[str], rows: Iterable[Mapping[str, Any]]) -> None:
+    """Write a table with a header. Nested values are JSON, and no cell is a formula for a spreadsheet."""
+    writer = csv.writer(out)
+    head: list[str] = []
+    for row in rows:
+        if not head:
+            head = list(row)
+            writer.writerow(head)
+        writer.writerow(_cell(row[name]) for name in head)
+
+
+def _cell(value: Any) -> str:
+    text = json.dumps(value, ensure_ascii=False) if isinstance(value, dict | list) else str(value or "")
+    return f"'{text}" if text.startswith(FORMULA) else text
