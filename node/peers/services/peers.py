@@ -132,7 +132,7 @@ def peer_seen(peer: Peer, *, address: str = "", rtt_ms: float | None = None) -> 
         # The message used an existing connection: store an address at which the site can be dialled again.
         address = next(filter(is_multiaddr, peer.addresses), address)
     now = timezone.now()
-    recent = peer.last_seen_at is not None and now - peer.last_seen_at < SEEN_EVERY
+    recent = peer.last_seen_at is not None and abs(now - peer.last_seen_at) < SEEN_EVERY
     if recent and peer.state == "reachable" and address in ("", peer.used_address):
         return
     values: dict[str, Any] = {"last_seen_at": now, "last_error": "", "last_error_at": None}
