@@ -16,6 +16,7 @@ from capabilities.admin import ReadOnlyAdmin, one_of
 from capabilities.caller import identity_of
 from capabilities.paging import under
 from deployments.array import admin as _array  # noqa: F401
+from deployments.cost import admin as _cost  # noqa: F401
 from deployments.ensemble.model import EXECUTORS, AllocationType
 from deployments.models import (
     DOCUMENTS,
@@ -32,7 +33,6 @@ from deployments.models import (
     HookCall,
     LendingPause,
     OwnMachinesRule,
-    PriceLimit,
     QueueGroup,
     Quota,
     Secret,
@@ -404,14 +404,6 @@ class UsageHourAdmin(ReadOnlyAdmin):
     list_select_related = ["owner", "team__organisation", "node"]
     search_fields = ["deployment_name", "owner__name"]
     date_hierarchy = "hour"
-
-
-@admin.register(PriceLimit)
-class PriceLimitAdmin(ReadOnlyAdmin):
-    """The amounts above which people want to be asked; each sets their own on the page of quotas."""
-
-    list_display = ["identity", "amount", "currency"]
-    list_select_related = ["identity"]
 
 
 @admin.register(AcceptedSite)

@@ -9,6 +9,7 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.allocation.services.replaced import replaced_forget
 from deployments.allocation.services.samples import samples_forget
 from deployments.array.services import arrays_forget
+from deployments.cost.services.charges import charges_forget
 from deployments.exec.services import execs_forget
 from deployments.models import Allocation
 from deployments.open.token.services import tokens_forget
@@ -183,6 +184,26 @@ RULES: list[Rule] = [
     ),
     Stays(model="deployments.QueueGroup", why="one for each person and team that has used the site"),
     Stays(model="deployments.PriceLimit", why="one for each person who has set a limit"),
+    Stays(
+        model="deployments.Budget",
+        why="one for each person or team and currency that an operator has limited",
+    ),
+    Swept(
+        model="deployments.Charge",
+        why="one for each run of an instance for or on another site, for two years",
+        by=charges_forget,
+    ),
+    Aged(
+        model="deployments.Contract",
+        why="signed contracts are kept for ever, and proposals until some months after their end",
+        moment="ends_at",
+        kept_s=NUMBERS.event_retention_s,
+        only=Q(signed=False),
+    ),
+    Stays(
+        model="deployments.Statement",
+        why="kept for ever on purpose: about one for each site, direction and month",
+    ),
     Stays(model="deployments.AcceptedSite", why="one for each person and each site that they accept"),
     Stays(model="deployments.OwnMachinesRule", why="one for each person and team that has chosen it"),
     Stays(model="deployments.LendingPause", why="one while lending is paused"),

@@ -12,6 +12,7 @@ from typing import Any
 
 from django.db import transaction
 from django.db.models import Q
+from django.utils import timezone
 
 from capabilities.models import Identity, Team
 from capabilities.rules.full_disk import demand_room
@@ -23,6 +24,8 @@ from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.rounds import own_nodes, sites_to_ask
 from deployments.consent.rules import Machines
 from deployments.content.services import pulled
+from deployments.cost.services.budgets import demand_budget
+from deployments.cost.services.cover import demand_contracts, demand_room_under
 from deployments.ensemble import Parsed, Problem, parse, parse_document
 from deployments.ensemble.document import ensemble_document
 from deployments.ensemble.model import AllocationType, Ensemble
@@ -49,6 +52,7 @@ from deployments.version.services import version_create
 from deployments.volume.places import request_for
 from deployments.volume.services import refuse_second_writer, volumes_adopted
 from deployments.volume.told import volumes_told
+from node.machine.rules.succession import Predecessors
 from node.models import Node, Peer
 from node.peers.services.host import host_up
 from node.wake import wake
@@ -86,7 +90,7 @@ def completed(owner: Identity, ensemble: Ensemble) -> tuple[Ensemble, list[str]]
 
 
 def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
-    """Raise Refusal if the ensemble has options that nobody would allow, or lacks files or secrets of its owner."""
+    """Raise Refusal if the ensemble has options that nobody would allow, or lacks files, secrets or contracts."""
     if ensemble.timing.schedule:
         raise Refusal(
             "ensemble_has_schedule",
@@ -98,6 +102,7 @@ def refuse_unready(owner: Identity, node: Node, ensemble: Ensemble) -> None:
         refuse_forbidden(ensemble, node, owner)
     demand_bundles(owner, ensemble)
     demand_secrets(owner, ensemble)
+    demand_contracts(ensemble.contracts, timezone.now())
 
 
 def deadline_seconds(asked: float | None) -> float:
@@ -141,6 +146,7 @@ def deployment_submit(
     config = with_runtime(given.parsed.required(), max_runtime_s)
     config, bounded = completed(owner, config)
     refuse_unready(owner, node, config)
+    demand_budget(owner, team.pk if team else None, machines, now)
     config = pulled(owner, config) if pull else config
     seconds = deadline_seconds(deadline_s)
     wait_s = queue_seconds(queue_s) if queue else None
@@ -161,6 +167,9 @@ def deployment_submit(
             predecessors=predecessors,
             running_time_s=config.max_runtime_s or None,
         )
+        if not any(spec.peer for spec in config.nodes.values()):
+            dids = {one.did for one in config.contracts.values()}
+            demand_room_under(dids, demand.parts, Predecessors(frozenset(predecessors)), empty=queue)
         key = hashlib.sha256(f"{node.peer_id}{uuid.uuid1()}".encode()).hexdigest()
         deployment = Deployment.objects.create(
             id=key,

@@ -48,6 +48,7 @@ class BuiltIn:
     shown: str
 
 
+_CONTRACTS = tuple(f"/dms/tokenomics/contract/{name}" for name in ("info", "list", "state"))
 _LOOK = (
     "/dms/allowance/list",
     "/dms/firewall/status",
@@ -59,6 +60,8 @@ _LOOK = (
     "/dms/node/benchmark/status",
     "/dms/node/capability/get",
     "/dms/node/container/list",
+    "/dms/node/cost/budget/list",
+    "/dms/node/cost/list",
     "/dms/node/graph",
     "/dms/node/hardware",
     "/dms/node/image/list",
@@ -72,6 +75,7 @@ _LOOK = (
     "/dms/node/volume/copy/list",
     "/dms/node/volume/info",
     "/dms/node/volume/list",
+    *_CONTRACTS,
 )
 # Everything about the machines. Only an admin may decide whom the site trusts (invite, join, accept) and sign for it.
 _MACHINE = (
@@ -83,6 +87,11 @@ _MACHINE = (
             "benchmark",
             "capability",
             "container",
+            "cost/budget",
+            "cost/list",
+            "cost/statement/close",
+            "cost/statement/info",
+            "cost/statement/list",
             "deployment",
             "drain",
             "graph",
@@ -113,6 +122,7 @@ _MACHINE = (
     "/dms/node/peers/score",
     "/dms/node/peers/self",
     "/dms/node/bids",
+    *_CONTRACTS,
 )
 # Programs compare the titles with those that earlier releases wrote, so a title never changes.
 BUILT_IN: dict[str, BuiltIn] = {

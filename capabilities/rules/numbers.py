@@ -413,6 +413,8 @@ class Numbers(BidNumbers):
     allocation_samples_step_s: int = 300
     allocation_samples_kept_s: float = 7 * 86_400.0
     usage_kept_s: float = 90 * 86_400.0  # what each deployment has used in each hour
+    charges_kept_s: float = 2 * 365 * 86_400.0  # the meter; signed statements stay
+    costs_look_s: float = 30.0
     stats_points_max: int = 2_000
     stats_rows_max: int = 50_000
     event_retention_s: float = 90 * 86_400.0

@@ -87,7 +87,8 @@ def outlook_of(change: Change) -> Outlook:
         fit = fit_of(deployment, ensemble, usage_of(deployment.orchestrator), timezone.now())
         fits, reasons, gaps, consent = fit.fits, list(fit.reasons), fit.gaps, fit.consent
         prices |= {
-            name: price_in(ensemble, name, bid.terms.price, bid.terms.rates) for name, bid in fit.bids.items()
+            name: price_in(ensemble, name, bid.terms.price, bid.terms.rates, bid.terms.contract)
+            for name, bid in fit.bids.items()
         }
     elif fits:
         made = _planned(deployment, ensemble)

@@ -17,6 +17,7 @@ from deployments.change.rights import Bounds, files_hand_over, is_guest
 from deployments.change.rules.difference import Difference, difference, with_unreached
 from deployments.change.selectors import entries_of, listed, with_files
 from deployments.content.services import Counts, revised
+from deployments.cost.services.budgets import demand_budget
 from deployments.engine.advance import locked
 from deployments.engine.update.changes import change_to, refuse_change
 from deployments.engine.wishes import deployment_start
@@ -24,7 +25,7 @@ from deployments.ensemble import Parsed
 from deployments.ensemble.copies import names_adopted
 from deployments.ensemble.model import Ensemble
 from deployments.models import Deployment, Version
-from deployments.quota.services import enforce
+from deployments.quota.services import demand_in, enforce
 from deployments.rules import states
 from deployments.submit import completed, notices_record, refuse_unready
 from deployments.version.hours import hours_follow
@@ -33,6 +34,8 @@ from deployments.version.services import version_next
 from deployments.volume.places import names_mounted
 from deployments.volume.services import refuse_second_writer
 from deployments.volume.told import Told, volumes_told
+from node.machine.rules.resources import Resources, sum_of
+from node.machine.rules.succession import excess
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +129,9 @@ def change_apply(
             return None
         if base is not None and base != deployment.version.number:
             raise _conflict(deployment, base)
+        grown = excess(sum_of(demand_of(ensemble).parts), sum_of(demand_in(deployment).parts))
+        if grown != Resources():
+            demand_budget(deployment.owner, deployment.team_id, deployment.machines, now)
         enforce(
             deployment.owner,
             demand_of(ensemble),

@@ -15,13 +15,15 @@ from django.db.models import QuerySet
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import runtime_of
+from deployments.bids.rules.request import needed, runtime_of
 from deployments.bids.services.bidding import demand_of
 from deployments.bids.services.predecessors import verified_outdated, verified_predecessors
+from deployments.cost.services.cover import demand_cover
 from deployments.engine import instances
 from deployments.engine.wishes import reopen
 from deployments.ensemble.model import Ensemble
 from deployments.models import Allocation, Deployment, Job
+from deployments.placement.services.choice import priced_of
 from deployments.placement.services.commit import commit_placement
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.messages import INSTANCES_MAX, PartOf, WantedInstance
@@ -35,7 +37,7 @@ from deployments.version.selectors import ensembles_of
 from deployments.version.services import version_add, version_create
 from deployments.volume.remote.selectors import demand_stored
 from node.machine.rules.resources import Resources, sum_of
-from node.machine.rules.succession import excess, larger
+from node.machine.rules.succession import Predecessors, excess, larger
 from node.machine.services.ledger import lenders_of
 from node.models import Node
 
@@ -60,7 +62,9 @@ def admit(
         deployment = None
     bid_for = only(ensemble, [one.name for one in held])
     chosen = bids.Chosen(asked.ensemble_id, nonce, {nodes[one.name]: one.peer for one in held})
-    providers, request = bids.bids_take(invoker, chosen, bid_for, now)
+    taken, request = bids.bids_take(invoker, chosen, bid_for, now)
+    providers = {name: bid.node for name, bid in taken.items()}
+    terms = {one.ensemble_node: one.terms for one in priced_of(taken.values())}
     demand_stored(invoker, asked.volumes)
     lasts_s = runtime_of(request.request)  # the ensemble does not say how long it lasts
     change, staying, going = verified_outdated(request), [], []
@@ -79,6 +83,10 @@ def admit(
         demand = replace(demand, parts=(larger(before, sum_of(demand.parts)),))
         if excess(before, sum_of(demand_in(deployment).parts)) != Resources():
             enforce(invoker, demand, without=asked.ensemble_id, predecessors=predecessors)
+    # All bids of a round are under the same contract.
+    if did := next(iter(terms.values())).contract:
+        parts = [needed(spec.resources) for spec in bid_for.allocations.values()]
+        demand_cover(did, parts, Predecessors(frozenset(predecessors), outdated=change.outdated), now)
     if deployment is None:
         deployment = _create(invoker, asked, ensemble, next(iter(providers.values())), now)
     else:
@@ -91,7 +99,14 @@ def admit(
     placed = replace(ensemble, nodes=bid_for.nodes)
     attempts = {one.name: one.attempts for one in held}
     commit_placement(
-        deployment, placed, providers, None, attempts=attempts, change=change, spare=held[0].spare
+        deployment,
+        placed,
+        providers,
+        None,
+        attempts=attempts,
+        change=change,
+        spare=held[0].spare,
+        terms=terms,
     )
     until = now + timedelta(seconds=NUMBERS.commit_lifetime_s)
     Job.objects.filter(pk=deployment.pk).update(committed_until=until)

@@ -14,6 +14,8 @@ from deployments.bids.rules.request import OutdatedThere, Requested
 from deployments.bids.services import bidding, rounds
 from deployments.bids.services.predecessors import Change, beside_own, replaced_by
 from deployments.consent.selectors import allowed_sites_of, demand_allowed
+from deployments.cost.rules.tariff import storage_words
+from deployments.cost.services.budgets import USED_UP, demand_budget
 from deployments.engine.facts import Bidding, Facts, Open, Uncommitted, Unplaced, Waiting, Won
 from deployments.engine.plan import AskForBids, Commit
 from deployments.engine.rules.placing import time_is_up
@@ -27,10 +29,11 @@ from deployments.placement.services.commit import commit_placement
 from deployments.queue.services import queue
 from deployments.quota.services import demand_in, enforce
 from deployments.remote.services.parts import parts_open
-from deployments.rights.rules import Rights
+from deployments.rules.events import EventKind
 from deployments.rules.machines import concluded
 from deployments.rules.reasons import Line, line
 from deployments.rules.versions import narrowed
+from deployments.services.timeline import record
 from deployments.version.selectors import ensemble_in
 from deployments.volume.places import request_of
 from node.machine.services.ledger import NOBODY_AHEAD, Ahead
@@ -133,10 +136,13 @@ class Bidder:
         ensemble = narrowed(ensemble_in(deployment.version_id), action.names, {})
         winners = {name: self._winners[name] for name in action.machines}
         remote = {name: bid for name, bid in winners.items() if bid.node.site}
+        offered = priced_of(remote.values())
         try:
             with transaction.atomic():
                 if remote:  # its owner may have changed their mind since the bids came
-                    demand_allowed(allowed_sites_of(deployment), map(offer_of, priced_of(remote.values())))
+                    demand_allowed(allowed_sites_of(deployment), map(offer_of, offered))
+                if remote and facts.launching:  # it may have waited in the queue
+                    demand_budget(deployment.owner, deployment.team_id, deployment.machines, now)
                 enforce(
                     deployment.owner,
                     demand_in(deployment),
@@ -146,9 +152,6 @@ class Bidder:
                 )
                 providers = {name: bid.node for name, bid in winners.items()}
                 change, spare = change_in(facts), bool(action.standby)
-                promised = {
-                    bid.node: Rights.ALLOWED for bid in priced_of(remote.values()) if bid.terms.default_rights
-                }
                 rows = commit_placement(
                     deployment,
                     ensemble,
@@ -156,12 +159,14 @@ class Bidder:
                     self._usage,
                     change=change,
                     spare=spare,
-                    promised=promised,
+                    terms={bid.ensemble_node: bid.terms for bid in offered},
                 )
                 parts_open(deployment, remote, rows, now)
+                for text in {storage_words(bid.terms.rates, bid.node.name) for bid in offered} - {""}:
+                    record(deployment, EventKind.NOTICE, text)
         except Refusal as refusal:
             lines = tuple(line(one, peer=deployment.orchestrator.name) for one in refusal.reasons)
-            return Uncommitted(refusal.detail, lines, final=refusal.code == "quota_exceeded")
+            return Uncommitted(refusal.detail, lines, final=refusal.code in ("quota_exceeded", USED_UP))
         # Other sites have to commit first, and this node can use that time.
         here = (row for row in rows if remote and row.node_id == deployment.orchestrator_id)
         for executor in {

@@ -57,7 +57,7 @@ COLUMNS: Final = (
     "id", "name", "ensemble_node", "node_id", "version_id", "round", "level", "awaited_to_end", "current", "spare",
     "desired", "desired_attempt", "leased", "generation", "status", "attempt", "execution_id", "prepared_at",
     "health", "health_detail", "early_ends", "progress", "reason", "detail", "exit_code", "up_at",
-    "in_way", "gap", "must_leave",
+    "in_way", "gap", "must_leave", "contract__ends_at",
 )  # fmt: skip
 
 
@@ -161,6 +161,7 @@ def _instances(deployment: Deployment, version: Mapping[str, Wanted], now: datet
             in_way=tuple(row.in_way),
             gap=row.gap,
             notice=row.must_leave,
+            uncovered=row.contract__ends_at is not None and row.contract__ends_at <= now,
             desired=Desired(row.desired),
             desired_attempt=row.desired_attempt,
             leased=row.leased,

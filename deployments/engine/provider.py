@@ -54,7 +54,10 @@ def part_accept(invoker: Identity, asked: PartRequest, now: datetime) -> Deploym
         if deployment is None or deployment.delete_wanted:
             raise jobs.not_found(asked.ensemble_id)
         Job.objects.filter(pk=deployment.pk).update(
-            epoch=asked.epoch, generation=asked.generation, over=False
+            epoch=asked.epoch,
+            generation=asked.generation,
+            over=False,
+            person_name=asked.person_name or ("" if rounds else F("person_name")),
         )
         if deployment.completed_at is None and all(one.desired in states.UNWANTED for one in asked.instances):
             stop_ask(deployment, f"ended by {invoker}")

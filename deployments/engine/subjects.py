@@ -56,6 +56,7 @@ class Instance:
     in_way: tuple[str, ...] = ()  # the outdated instances of these allocations have to end before it starts
     gap: str = ""  # why
     notice: str = ""  # why it has to leave its machine soon
+    uncovered: bool = False  # the contract under which it was placed has ended
 
     desired: Desired
     desired_attempt: int = 0  # above `attempt`: it is to start again

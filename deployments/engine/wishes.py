@@ -17,6 +17,7 @@ from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal
 from deployments.allocation.services.recovery import START
 from deployments.consent.selectors import demand_return
+from deployments.cost.services.budgets import demand_budget
 from deployments.engine import instances
 from deployments.engine.advance import advance_without_bids
 from deployments.ensemble.groups import with_their_groups
@@ -183,6 +184,7 @@ def deployment_start(
         _refuse_start(deployment)
         owner, ensemble = deployment.owner, ensemble_in(deployment.version_id)
         refuse_unready(owner, deployment.orchestrator, ensemble)
+        demand_budget(owner, deployment.team_id, deployment.machines, now)
         before = predecessors_take(owner, deployment.name, only=deployment.predecessors)
         predecessors = [old.pk for old in before]
         if not before:

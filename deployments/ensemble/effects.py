@@ -20,7 +20,6 @@ from deployments.ensemble.text.tree import Scalar, Sequence, Tree
 _MEASURED: Final = "has no effect: the choice of a node does not depend on it"
 # `*` stands for each member of a map and each item of a list.
 IDLE: Final[Mapping[str, str]] = {
-    "contracts": "has no effect: contracts are only shown in the manifest",
     "nodes.*.location.reject.*.asn": "has no effect: nodes do not publish their network",
     "nodes.*.location.reject.*.isp": "has no effect: nodes do not publish their network",
 } | {

@@ -12,10 +12,10 @@ from deployments.models.array import Array, ArrayTask
 from deployments.models.bids import Bid, BidRequest
 from deployments.models.clients import SubnetClient
 from deployments.models.consent import AcceptedSite, LendingPause, OwnMachinesRule
+from deployments.models.cost import Budget, Charge, Contract, PriceLimit, Statement
 from deployments.models.deployment import DOCUMENTS, OF_ARRAY, UNLISTED, Deployment, DeploymentEvent
 from deployments.models.exec import ExecSession
 from deployments.models.open import Access, ServiceToken, Visit, WebAddress
-from deployments.models.price import PriceLimit
 from deployments.models.queue import QueueGroup, Schedule, ScheduleRun
 from deployments.models.quota import Quota
 from deployments.models.remote import Job, Part, Share
@@ -44,6 +44,9 @@ __all__ = [
     "ArrayTask",
     "Bid",
     "BidRequest",
+    "Budget",
+    "Charge",
+    "Contract",
     "Deployment",
     "DeploymentEvent",
     "ExecSession",
@@ -63,6 +66,7 @@ __all__ = [
     "ServiceToken",
     "Share",
     "Sharing",
+    "Statement",
     "Subnet",
     "SubnetClient",
     "Transfer",

@@ -39,6 +39,7 @@ class Allocation(Recorded, Leased):
     not_recorded = (
         "spec",
         "granted",
+        "tariff",
         "image",
         "image_check",
         "notices",
@@ -99,6 +100,17 @@ class Allocation(Recorded, Leased):
     )
     granted = models.JSONField(
         default=dict, blank=True, help_text="The resources that its node has committed to it."
+    )
+    tariff = models.JSONField(
+        null=True, blank=True, editable=False, help_text="Its price, if it runs for or on another site."
+    )
+    contract = models.ForeignKey(
+        "deployments.Contract",
+        null=True,
+        blank=True,
+        editable=False,
+        on_delete=models.PROTECT,
+        related_name="instances",
     )
     rights = models.CharField(
         max_length=7,

@@ -77,6 +77,12 @@ class Job(models.Model):
         "deployments.Deployment", primary_key=True, on_delete=models.CASCADE, related_name="job"
     )
     site = models.CharField(max_length=160, help_text="DID of the site that orchestrates it.")
+    person_name = models.CharField(
+        max_length=200,
+        blank=True,
+        default="",
+        help_text="The name of its person, if that site tells names.",
+    )
     epoch = models.PositiveIntegerField(help_text="The orchestrator's round; an older one counts no more.")
     generation = models.BigIntegerField(
         default=0, help_text="The wanted part's; 0 if the orchestrator's release sends none."

@@ -17,7 +17,7 @@ from django.utils import timezone
 
 from capabilities.models import Identity, Team
 from capabilities.rules.numbers import NUMBERS
-from capabilities.rules.refusal import Refusal
+from capabilities.rules.refusal import Reason, Refusal
 from deployments.bids.rules.request import Requested
 from deployments.bids.rules.signed import Answer, answer_read
 from deployments.bids.services import bidding
@@ -28,6 +28,9 @@ from deployments.bids.services.predecessors import outdated_at, predecessors_at
 from deployments.bids.services.rounds import REQUEST, own_nodes, silent_lines, sites_to_ask
 from deployments.consent.rules import AllowedSites, Machines, Stranger, own_only_line
 from deployments.consent.selectors import allowed_sites_for, strangers_in
+from deployments.cost.rules.tariff import storage_words
+from deployments.cost.services.budgets import demand_budget
+from deployments.cost.services.cover import Providers, demand_contracts
 from deployments.ensemble.model import Ensemble, NodeSpec
 from deployments.ensemble.problems import Problem
 from deployments.matching import Offer, Why, explain
@@ -118,11 +121,15 @@ def previews(
     before = requested.claimant.predecessors.ids
     members = [predecessors_at(owner, before, peer) | outdated_at(requested.outdated, peer) for peer in peers]
     if peers:
+        providers = Providers(requested.contracts)
         with ThreadPoolExecutor(min(len(peers), NUMBERS.bid_requests_at_once), "plan") as pool:
             for peer, answers, why in pool.map(functools.partial(_asked, send, requested), peers, members):
-                reasons += _taken(peer, answers, priced)
-                if why:
-                    silent[peer.did] = why
+                barred = [_barred(providers, requested, peer, one) for one in answers]
+                reasons += _taken(
+                    peer, [one for one, no in zip(answers, barred, strict=True) if not no], priced
+                )
+                if fault := max([why, *barred]):
+                    silent[peer.did] = fault
     return priced, reasons + silent_lines(silent)
 
 
@@ -142,6 +149,11 @@ def _asked(
         return peer, [], refusal.detail
     finally:
         connections.close_all()
+
+
+def _barred(providers: Providers, requested: Requested, peer: Peer, answer: Answer) -> str:
+    pinned = any(one.peer for one in requested.nodes if one.name == answer.ensemble_node)
+    return "" if answer.reasons else providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)
 
 
 def _taken(peer: Peer, answers: list[Answer], priced: list[Priced]) -> list[Line]:
@@ -242,6 +254,17 @@ class Plan:
     consent: list[Stranger] = field(default_factory=list)
 
 
+def _unpayable(
+    owner: Identity, team: Team | None, ensemble: Ensemble, machines: Machines
+) -> tuple[Reason, ...]:
+    try:
+        demand_contracts(ensemble.contracts, timezone.now())
+        demand_budget(owner, team.pk if team else None, machines, timezone.now())
+    except Refusal as refusal:
+        return refusal.reasons
+    return ()
+
+
 def plan(
     *,
     owner: Identity,
@@ -305,6 +328,7 @@ def plan(
     refused = quota_reasons(
         owner, demand, succeeds=called, predecessors=before, running_time_s=config.max_runtime_s or None
     )
+    refused += _unpayable(owner, team, config, machines)
     missing, lines = placement.missing, barred + disputes + lines
     reasons = [line(item, peer=node.name) for item in refused]
     would_queue = not (placement.complete or refused) and queue.can_wait(deployment, config, missing, lines)
@@ -351,6 +375,7 @@ def plan(
             for name, found in standbys.items()
             if len(found) < config.nodes[name].redundancy
         ]
+        + _storage_warnings(providers, priced)
         + tight_warnings(_tight(config, providers, priced), owner),
         consent=consent,
     )
@@ -394,6 +419,12 @@ def _standbys(
             nodes.sort(key=lambda one: bool(one.site) and one.site == primary.site)
             found[name] = [bids[one.peer_id] for one in nodes[:wanted]]
     return found
+
+
+def _storage_warnings(providers: Mapping[str, Node], priced: Sequence[Priced]) -> list[Problem]:
+    won = (one for one in priced if one.node.site and providers.get(one.ensemble_node) == one.node)
+    said = {storage_words(one.terms.rates, one.node.name): one.ensemble_node for one in won}
+    return [Problem(f"nodes.{name}", 0, 0, text) for text, name in said.items() if text]
 
 
 def _short(spec: NodeSpec, found: int) -> Problem:

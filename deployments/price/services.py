@@ -10,11 +10,12 @@ from typing import Any
 
 from capabilities.models import Identity, Team
 from capabilities.rules.refusal import Reason, Refusal
-from deployments.bids.rules.request import needed_by_node
+from deployments.bids.rules.request import needed, needed_by_node
 from deployments.consent.rules import Machines
+from deployments.cost.rules.tariff import hour_under
 from deployments.ensemble.model import Ensemble
 from deployments.ensemble.standby import standby_name
-from deployments.models import Bid, Deployment, PriceLimit
+from deployments.models import Bid, Contract, Deployment, PriceLimit
 from deployments.models.allocation import SERVING_OR_SPARE
 from deployments.plan.services import Plan, plan
 from deployments.submit import Given
@@ -187,7 +188,12 @@ def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | N
     rows = won.filter(ensemble_node__in=list(ensemble.nodes)).order_by("request__round")
     bids = list(
         rows.values_list(
-            "ensemble_node", "request__round", "request__standby", "bid__Terms__Price", "bid__Terms__Rates"
+            "ensemble_node",
+            "request__round",
+            "request__standby",
+            "bid__Terms__Price",
+            "bid__Terms__Rates",
+            "bid__Terms__Contract",
         )
     )
     placed = deployment.instances.filter(SERVING_OR_SPARE).values_list("ensemble_node", "round", "spare")
@@ -204,8 +210,11 @@ def prices_of(deployment: Deployment, ensemble: Ensemble) -> dict[str, Money | N
     return {name: price_in(ensemble, *terms) for name, terms in last.items()}
 
 
-def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any) -> Money | None:
+def price_in(ensemble: Ensemble, name: str, offered: Any, rates: Any, contract: Any) -> Money | None:
     """Return the price for an hour of a whole ensemble node, by a bid that may be for some of its allocations."""
+    for row in Contract.objects.filter(pk=contract) if contract else ():
+        parts = [needed(ensemble.allocations[one].resources) for one in ensemble.nodes[name].allocations]
+        return hour_under(row.paper.terms.payment_details, parts)
     with suppress(Unclear):
         if rates:
             return Rates.parse(rates).hour(needed_by_node(ensemble.nodes[name], ensemble))

@@ -28,6 +28,13 @@ Addresses = dict[
     Annotated[str, Field(pattern=r"^DMS_\w+$", max_length=300)],
     Annotated[str, Field(pattern=TEXT, max_length=255)],
 ]
+_Second = Annotated[int, Field(ge=0, lt=2**40)]
+MeteredSpan = tuple[
+    Annotated[str, Field(max_length=300, pattern=TEXT)],
+    Annotated[int, Field(ge=0, lt=2**31)],
+    _Second,
+    _Second | None,
+]
 Answer = TypeVar("Answer", bound=Message)
 
 
@@ -184,6 +191,13 @@ class PartRequest(PartOf):
         le=LEASE_MAX_S,
         description="Leased instances end after so long a silence.",
     )
+    person_name: str | None = Field(
+        None,
+        alias="PersonName",
+        max_length=200,
+        pattern=TEXT,
+        description="Only if the site tells the names of its people.",
+    )
     network: dict[str, Any] | None = Field(
         None,
         alias="Network",
@@ -299,6 +313,12 @@ class JobState(Message):
         alias="Network",
         max_length=MEMBERS_MAX,
         description="The report of each node that is a member of the private network.",
+    )
+    metered: list[MeteredSpan] | None = Field(
+        None,
+        alias="Metered",
+        max_length=2 * INSTANCES_MAX,
+        description="The newest spans of the meter: NAME~ROUND, number, start, and end or null, in seconds since 1970.",
     )
 
     def instances(self) -> list[InstanceReport]:

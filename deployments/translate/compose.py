@@ -153,6 +153,8 @@ def _translated(
         return _refused(notes, notes.errors)
     if whole.spread:
         made.tree["spread_evenly"] = True
+    if whole.contracts:
+        made.tree["contracts"] = whole.contracts
     if whole.egress:
         made.tree["egress"] = whole.egress
     made.tree |= whole.timing

@@ -10,6 +10,7 @@ from typing import Final
 
 from capabilities.rules.product import DMS
 from deployments.ensemble.members.lifetime import TIMING
+from deployments.ensemble.members.root_members import CONTRACT
 from deployments.ensemble.model import EGRESS, NO_EGRESS, SHARED_NETWORK
 from deployments.ensemble.names import NODE_NAME
 from deployments.ensemble.problems import Mark, join
@@ -42,11 +43,12 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Whole:
-    """The `x-dms` of a project: whether it is spread over machines, and its ensemble's `egress` and times."""
+    """The `x-dms` of a project: whether it is spread over machines, and further members of its ensemble."""
 
     spread: bool = False
     egress: str = ""
     timing: Mapping[str, str] = field(default_factory=dict)
+    contracts: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
 
 def read_whole(top: Part) -> Whole:
@@ -54,16 +56,24 @@ def read_whole(top: Part) -> Whole:
     own = top.part(OWN)
     if own is None:
         return Whole()
-    found = Whole(
-        _switch(own, "spread"), own.text(EGRESS), {key: text for key in TIMING if (text := own.text(key))}
-    )
+    timing = {key: text for key in TIMING if (text := own.text(key))}
+    found = Whole(_switch(own, "spread"), own.text(EGRESS), timing, _contracts(own))
     if found.egress not in ("", NO_EGRESS):
         said = f"{found.egress[:40]!r} is no egress"
         own.notes.refuse(own.at(EGRESS), own.mark(EGRESS), said, f"write {NO_EGRESS}, or leave it out")
     for key in own.node.items.keys() & _OF_SERVICE - {"spread"}:
         own.take(key)
         own.notes.refuse(own.at(key), own.mark(key), f"only a service has `{key}`", f"move it to its `{OWN}`")
-    own.rest(known=_OF_SERVICE | {EGRESS, *TIMING})
+    own.rest(known=_OF_SERVICE | {EGRESS, "contracts", *TIMING})
+    return found
+
+
+def _contracts(own: Part) -> dict[str, dict[str, str]]:
+    found, named = {}, own.part("contracts")
+    for name in named.node.items if named else ():
+        if named and (contract := named.part(name)):
+            found[name] = {key: text for key in CONTRACT if (text := contract.text(key))}
+            contract.rest(known=frozenset(CONTRACT))
     return found
 
 

@@ -56,6 +56,11 @@ TOPICS = (
         "bids bid-requests dms/node/bids dms/node/queue dms/node/quota dms/node/usage",
     ),
     Topic(
+        "Costs",
+        "Hours and money between sites, statements, budgets and contracts.",
+        "dms/node/cost dms/tokenomics",
+    ),
+    Topic(
         "People",
         "Accounts, roles, organisations and teams.",
         "people dms/user dms/role dms/organisation dms/team",

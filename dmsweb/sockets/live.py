@@ -17,6 +17,7 @@ from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
 from capabilities.services import sees_all
 from deployments.array.selectors import arrays_visible_to
+from deployments.cost.services.contracts import LIVE as COSTS
 from deployments.remote.services.received_requests import RECEIVED
 from deployments.selectors import visible_to
 from dmsweb.sockets.access import entrance
@@ -37,7 +38,7 @@ def allowed_groups(identity: Identity, groups: list[str]) -> list[str]:
     for group in groups:
         kind, _, key = group.partition(".")
         wanted.setdefault(kind, set()).add(key)
-    allowed = {f"identity.{identity.pk}", live_group(identity.pk)}
+    allowed = {f"identity.{identity.pk}", live_group(identity.pk), COSTS}
     if wanted.get("team"):
         allowed |= {f"team.{key}" for key in team_ids(identity)}
     deployments = wanted.get("deployment", set()) | wanted.get("stats", set())

@@ -12,7 +12,7 @@ from capabilities.rules.refusal import Reason
 from capabilities.rules.times import seconds
 from node.capability.rules.location import CONTINENTS
 from node.capability.rules.money import Rates, Unclear
-from node.capability.rules.preferences import DAYS, TIGHT
+from node.capability.rules.preferences import CONTRACTS, DAYS, TIGHT
 from node.capability.services import PLACE, rates_of
 from node.models import Node
 from node.pages.forms import BehaviorForm
@@ -32,6 +32,7 @@ _FIELDS = {
     "Preferences.lock_bids": "lock_bids",
     "Preferences.idle_gpus": "idle_gpus",
     "Preferences.container_rights": "container_rights",
+    f"Preferences.{CONTRACTS}": "contracts",
     "Preferences.prefer": "prefer",
     "Preferences.ports_own_site": "ports_own_site",
     "Preferences.ports_other_sites": "ports_other_sites",
@@ -51,7 +52,8 @@ class CapabilityForm(BehaviorForm):
         required=False,
         max_length=200,
         label="Price for an hour",
-        help_text="Such as 0.02 EUR per core, 0.005 EUR per GiB, 0.40 EUR per GPU; or free",
+        help_text="Such as 0.02 EUR per core, 0.005 EUR per GiB, 0.40 EUR per GPU; or free. "
+        "0.02 EUR per GiB-month is for volumes.",
     )
     continent = forms.ChoiceField(
         required=False, label="Continent", choices=[("", "not set"), *((name, name) for name in CONTINENTS)]
@@ -78,6 +80,11 @@ class CapabilityForm(BehaviorForm):
     )
     min_price = forms.CharField(
         required=False, max_length=60, label="Lowest price per hour", help_text="0.50 EUR; empty: none"
+    )
+    contracts = forms.ChoiceField(
+        required=False,
+        label="Work of other sites",
+        choices=[("", "with or without a contract"), ("required", "only under a contract")],
     )
     allow = forms.CharField(
         required=False,
@@ -205,6 +212,7 @@ class CapabilityForm(BehaviorForm):
                 "owner_share": data["owner_share"],
                 "min_price": _money(data["min_price"]),
                 "owners": {"allow": allow, "deny": deny} if allow or deny else None,
+                CONTRACTS: bool(data["contracts"]) or None,
                 "opening_hours": hours,
                 "lock_bids": data["lock_bids"],
                 "idle_gpus": data["idle_gpus"],
@@ -246,6 +254,7 @@ def _initial(node: Node) -> dict[str, Any]:
         "executors": ", ".join(preferences.get("executors", [])),
         "owner_share": f"{percent:g}" if percent else "",
         "min_price": _shown(preferences.get("min_price", {})),
+        "contracts": "required" if preferences.get(CONTRACTS) else "",
         "allow": "\n".join(owners.get("allow", [])),
         "deny": "\n".join(owners.get("deny", [])),
         "lock_bids": f"{lock_s:g}" if lock_s else "",

@@ -52,6 +52,9 @@ class Peer(Recorded):
     # Set by people.
     blocked_at = models.DateTimeField(null=True, blank=True, editable=False)
     blocked_reason = models.CharField(max_length=200, blank=True, editable=False)
+    gets_names = models.BooleanField(
+        default=False, editable=False, help_text="It is told the names of the people whose work it runs."
+    )
     # Measured.
     used_address = models.CharField(max_length=500, blank=True, editable=False, help_text="Worked last.")
     answered_as = models.CharField(

@@ -39,6 +39,10 @@ def bed(release: str) -> Iterator[Bed]:
         yield running
 
 
+def _metered(site, key):
+    return [one for one in site.ask("/dms/node/cost/list", By="deployment")["Lines"] if one["ID"] == key]
+
+
 @pytest.mark.parametrize(("orchestrator", "provider"), [(0, 1), (1, 0)])
 def test_each_runs_what_the_other_places(
     bed: Bed, release: str, tmp_path: Path, orchestrator: int, provider: int
@@ -64,6 +68,10 @@ def test_each_runs_what_the_other_places(
         assert "which cannot show files: 0.2.0 can" in refused.stderr
     shut(here, key)
     wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
+    # This release meters in both directions, though the earlier one signs no statements.
+    (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
+    assert line["Given"] == (provider == 0)
+    assert "earlier release" in bed.sites[0].cli("statement", "close", bed.sites[1].did, check=False).stderr
 
 
 def test_an_update_replaces_a_whole_part_of_the_earlier_release_and_goes_back(

@@ -292,7 +292,7 @@ def _stop_claimed(allocation: Allocation, grace_s: float) -> None:
     detail = execution.detail
     if execution.exit_code == KILLED:
         detail = f"killed, because it did not end within {grace_s:g} s"
-    _finish(allocation, Ending(Cause.STOPPED, detail, execution.exit_code))
+    _finish(allocation, Ending(Cause.STOPPED, detail, execution.exit_code, execution.ended_at))
 
 
 def collect(execution_id: str) -> None:
@@ -319,7 +319,9 @@ def _collect(allocation: Allocation) -> None:
         logger.warning("inspecting %s: %s", execution_id, error.detail)
         return
     if execution.state == State.EXITED:
-        ending = Ending(execution.cause or Cause.EXIT_CODE, execution.detail, execution.exit_code)
+        ending = Ending(
+            execution.cause or Cause.EXIT_CODE, execution.detail, execution.exit_code, execution.ended_at
+        )
     elif execution.state == State.GONE:
         ending = Ending(
             Cause.GONE, "its container or sandbox no longer exists, and this node did not remove it"

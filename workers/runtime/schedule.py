@@ -53,6 +53,7 @@ OF_THE_SITE: dict[str, Entry] = {
     "volume-backups": every("workers.tasks.transfers.backups", NUMBERS.volume_remote_s, "network"),
     "transfers": every("workers.tasks.transfers.sweep", NUMBERS.transfer_retry_s, "network"),
     "notices": every("workers.notice.tasks.sweep", NUMBERS.notice_look_s, "network"),
+    "costs": every("workers.tasks.costs.look", NUMBERS.costs_look_s, "network"),
     "outgoing": every("workers.tasks.peers.deliver", NUMBERS.outgoing_look_s, "network"),
 }
 OF_THE_NODE: dict[str, Entry] = {
@@ -62,6 +63,7 @@ OF_THE_NODE: dict[str, Entry] = {
     "disks": every("workers.tasks.execute.disks", NUMBERS.disk_check_s, EACH_NODE),
     "images": every("workers.tasks.images.look", NUMBERS.image_look_s, EACH_NODE),
     "stats": every("workers.tasks.stats.sample", NUMBERS.allocation_sample_s, EACH_NODE),
+    "meters": every("workers.tasks.costs.meters", NUMBERS.costs_look_s, EACH_NODE),
     "idle-gpus": every("workers.tasks.stats.idle", NUMBERS.gpu_idle_look_s, EACH_NODE),
     "foreign": every("workers.tasks.stats.foreign", NUMBERS.foreign_check_s, EACH_NODE),
     "terminals": every("workers.tasks.execute.terminals", NUMBERS.exec_lost_s, EACH_NODE),

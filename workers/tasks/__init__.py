@@ -2,6 +2,7 @@
 
 from workers.tasks import (
     benchmark,
+    costs,
     execute,
     files,
     firewall,
@@ -23,6 +24,7 @@ from workers.tasks import (
 
 __all__ = [
     "benchmark",
+    "costs",
     "execute",
     "files",
     "firewall",

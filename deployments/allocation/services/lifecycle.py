@@ -35,6 +35,7 @@ from deployments.allocation.services.recovery import (
     recovers,
 )
 from deployments.allocation.services.uptime import settle_soon
+from deployments.cost.services.meter import meter_end, meter_start, meters_write_off
 from deployments.ensemble.model import AllocationType
 from deployments.models import (
     DOCUMENTS,
@@ -62,17 +63,20 @@ KILLED = "killed"
 EXPOSED_MAX = 30  # ports; some images name a whole range
 # After a request to stop, an end with one of these causes is not a failure.
 STOPPED = frozenset({"stopped", "completed", "exit_code", KILLED, "gone", "engine_restarted", "cut_off"})
+# With these causes an instance may have stood still for long before its node noticed.
+DOWN = frozenset({Cause.GONE, Cause.ENGINE_RESTARTED})
 # The wish for an instance that has completed. One that was about to move stays, or its work would be done twice.
 DONE = Case(When(current=True, desired=Desired.RETIRE, then=Value(Desired.RUN.value)), default=F("desired"))
 
 
 @dataclass(frozen=True, slots=True)
 class Ending:
-    """How an execution ended: its named cause, a sentence about it, and the exit code if there was one."""
+    """How an execution ended: its named cause, a sentence about it, and its exit code and time if they are known."""
 
     cause: Cause
     detail: str = ""
     exit_code: int | None = None
+    at: datetime | None = None
 
 
 def ask_start(allocations: Sequence[Allocation]) -> None:
@@ -209,6 +213,8 @@ def allocation_started(
             return False
         allocate(allocation.pk)
         attempt_started(allocation, started_at or timezone.now())
+        if allocation.deployment.site:
+            meter_start(allocation, started_at or timezone.now(), timezone.now())
         record(
             allocation.deployment,
             EventKind.ALLOCATION,
@@ -264,6 +270,8 @@ def allocation_ended(allocation: Allocation, ending: Ending) -> bool:
         again = status != Status.COMPLETED and recovers(
             allocation, cause=cause, failed=failed, detail=ending.detail, now=now
         )
+        if allocation.deployment.site and (not again or ending.cause in DOWN):
+            meter_end(allocation, ending.at or (None if ending.cause in DOWN else now))
         if not again:
             # The allocation does not start again, even if it waited for a restart.
             Allocation.objects.filter(pk=allocation.pk).update(
@@ -338,6 +346,7 @@ def allocations_write_off(rows: QuerySet[Allocation], cause: Cause, detail: str,
     )
     attempts = AllocationAttempt.objects.filter(allocation__in=keys, ended_at=None)
     attempts.update(ended_at=now, cause=cause, detail=detail[:1000])
+    meters_write_off(keys, now)
     release(keys)
 
 

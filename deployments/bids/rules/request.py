@@ -46,6 +46,7 @@ NODES_MAX = 1_000
 PARTS_MAX = 10_000
 ALLOWANCES_MAX = 20
 PREDECESSORS_MAX = 100
+CONTRACTS_MAX = 100
 PRIVILEGED = "privileged"
 MAX_RUNTIME = "MaxRuntime"
 PORT_ADDRESS, PORT_PROTOCOLS = "port_address", "port_protocols"
@@ -112,6 +113,7 @@ class RequestedNode:
     `abilities`: what not every container engine can do (`node.machine.rules.engines`), each with its path.
     `later_features`: those of `LATER_FEATURES` that it uses.
     `volume_reason`: what other nodes answer, if its volumes have chosen `peer` and not the ensemble.
+    `contracts`: the DIDs of the ensemble's contracts, by their names.
 
     The message lists `later_features` and `unmounted` among the allowances. No owner has allowed them, so a release
     refuses the features that it does not know. Host paths are not in the message: the provider checks them at the
@@ -133,6 +135,7 @@ class RequestedNode:
     platforms: tuple[tuple[str, str], ...] = ()
     abilities: tuple[tuple[str, str], ...] = ()
     volume_reason: Reason | None = None
+    contracts: Mapping[str, str] = field(default_factory=dict)
 
     def document(self) -> dict[str, Any]:
         """Return the original's BidRequestV1, with further members, such as `Parts`, `Peer` and `Allowances`."""
@@ -148,7 +151,7 @@ class RequestedNode:
             "Location": dict(self.location),
             "PublicPorts": {"Static": list(self.static_ports), "Dynamic": self.dynamic_ports},
             "GeneralRequirements": {"PrivilegedDocker": self.privileged},
-            "Contracts": {},
+            "Contracts": {name: {"did": did} for name, did in self.contracts.items()},
             "Parts": [part.document() for part in self.parts],
             "Peer": self.peer,
         } | {member: names for member, names in further.items() if names}
@@ -185,6 +188,7 @@ class RequestedNode:
                     - LATER_FEATURES.keys()
                 )
             ),
+            contracts=_contracts_in(body),
             later_features=allowances & LATER_FEATURES.keys(),
             platforms=tuple(
                 (str(item)[:40], f"nodes.{name}") for item in (body.get("Platforms") or ())[:ALLOWANCES_MAX]
@@ -244,6 +248,11 @@ class Requested:
         """The members of `LATER_FEATURES` that the ensemble uses."""
         return frozenset().union(*(node.later_features for node in self.nodes))
 
+    @property
+    def contracts(self) -> frozenset[str]:
+        """The DIDs of the contracts that the ensemble names. All its nodes have the same."""
+        return frozenset(did for node in self.nodes[:1] for did in node.contracts.values())
+
     def document(self, ensemble_id: str, nonce: int) -> dict[str, Any]:
         """Return the original's EnsembleBidRequest, with the further members `Price` and `MaxRuntime` (in ns).
 
@@ -299,6 +308,16 @@ class Requested:
     def only(self, names: frozenset[str]) -> Requested:
         """Return the request for only the nodes with these names."""
         return replace(self, nodes=tuple(node for node in self.nodes if node.name in names))
+
+
+def _contracts_in(body: Mapping[str, Any]) -> dict[str, str]:
+    named = list((body.get("Contracts") or {}).items())[:CONTRACTS_MAX]
+    return {name: str(one["did"]).replace("\x00", "")[:160] for name, one in named}
+
+
+def contracts_of(body: Mapping[str, Any]) -> frozenset[str]:
+    """Return the DIDs of the contracts in a bid request of this site."""
+    return frozenset(did for item in body["Request"][:1] for did in _contracts_in(item["V1"]).values())
 
 
 def runtime_of(body: Mapping[str, Any]) -> float | None:
@@ -410,6 +429,7 @@ def _requested(name: str, spec: NodeSpec, ensemble: Ensemble, common: frozenset[
         ),
         unmounted=tuple((kind, path) for item in allocations.values() for _, kind, path in unmounted(item)),
         own=True,
+        contracts={key: one.did for key, one in ensemble.contracts.items()},
         platforms=tuple(
             (str(item.execution.params[PLATFORM]), f"allocations.{key}.execution.platform")
             for key, item in allocations.items()

@@ -43,6 +43,7 @@ class Terms:
     `guests`: how virtual machines run there, `kvm` or `emulated`; only where one is requested.
     `default_rights`: containers get Docker's default rights there, and not the tight set.
     `router`: a digest of the engine on which the node runs the routers of private networks.
+    `contract`: the DID of the contract whose price it has.
     """
 
     price: Mapping[str, str] = field(default_factory=dict)
@@ -58,6 +59,7 @@ class Terms:
     guests: str = ""
     default_rights: bool = False
     router: str = ""
+    contract: str = ""
 
     def document(self) -> dict[str, Any]:
         """Return the terms as JSON, with numbers as text, so that all sites sign the same bytes."""
@@ -66,6 +68,7 @@ class Terms:
             "Rates": dict(self.rates),
             "DefaultRights": self.default_rights,
             "Router": self.router,
+            "Contract": self.contract,
         }
         return {
             "Price": dict(self.price),
@@ -101,6 +104,7 @@ class Terms:
             guests=str(body.get("Guests") or "")[:40],
             default_rights=body.get("DefaultRights") is True,
             router=str(body.get("Router") or "").replace("\x00", "")[:64],
+            contract=str(body.get("Contract") or "").replace("\x00", "")[:160],
         )
 
 

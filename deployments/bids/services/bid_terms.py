@@ -13,9 +13,12 @@ from capabilities.rules.numbers import NUMBERS
 from deployments.bids.rules.request import RequestedNode
 from deployments.bids.rules.signed import Terms, bid_sign, refusal_sign
 from deployments.bids.services.locks import lock_s
+from deployments.cost.rules.tariff import hour_under
 from deployments.ensemble.members.machine import KVM
+from deployments.models import Contract
 from deployments.rights.rules import Rights
 from deployments.rules.reasons import Line
+from node.capability.rules.money import Rates
 from node.capability.services import coordinates_of, place_of, rates_of
 from node.machine.rules.ledger import UNITS
 from node.machine.rules.resources import Resources, sum_of
@@ -44,13 +47,19 @@ class Bidder:
         spare: Spare,
         host: str,
         rights: Rights = Rights.TIGHT,
+        contract: Contract | None = None,
     ) -> None:
-        """`host`: the host name or address of the node's public ports, from `hosts_of`."""
+        """`host`: the host name or address of the node's public ports, from `hosts_of`.
+
+        Under a `contract` the bids have its price, and of the node's rates only that for volumes.
+        """
         self.node, self.ensemble_id, self.nonce = node, ensemble_id, nonce
         self._until = now + timedelta(
             seconds=min(NUMBERS.bid_lifetime_s, lock_s(node) or NUMBERS.bid_lifetime_s)
         )
-        self._rates = rates_of(node)
+        self._rates, self._contract = rates_of(node), contract
+        if contract and (rates := self._rates):
+            self._rates = Rates(currency=rates.currency, volume=rates.volume) if rates.volume else None
         self._load = busy_fraction(node, now)
         self._speed = _speed(node)
         self._free = spare.whole
@@ -71,8 +80,12 @@ class Bidder:
         if gpu_nodes is not None:
             free[GPU_NODES] = gpu_nodes
         needed = sum_of(asked.parts)
+        price = self._rates.hour(needed) if self._rates else None
+        if self._contract:
+            price = hour_under(self._contract.paper.terms.payment_details, asked.parts)
         return Terms(
-            price=self._rates.hour(needed).document() if self._rates else {},
+            price=price.document() if price else {},
+            contract=self._contract.did if self._contract else "",
             rates=self._rates.document() if self._rates else {},
             load=self._load,
             speed=self._speed,

@@ -1,4 +1,4 @@
-"""The preferences of a node's owner, checked against a bid request."""
+"""The preferences and contracts of a node's owner, checked against a bid request."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from capabilities.models import Identity
 from capabilities.rules.refusal import Reason
 from capabilities.services import is_root
 from deployments.bids.rules.request import Requested, RequestedNode
+from deployments.cost.services.cover import Cover
 from deployments.models import LendingPause
 from node.capability.rules.preferences import Facts, compare
 from node.machine.rules.resources import Resources, sum_of
@@ -35,6 +36,8 @@ class OwnerPreferences:
     def __init__(self, node: Node, owner: Identity, requested: Requested, *, empty: bool = False) -> None:
         """With `empty`, check as if nothing ran on the node, and for any time of day."""
         self._node, self._empty, self._taken = node, empty, Resources()
+        self._cover = Cover.of(owner, requested.contracts, timezone.now())
+        self._giving_way = requested.claimant.predecessors
         self._paused = (PAUSED,) if not empty and is_paused_for(owner) else ()
         if node.preferences:
             used = []
@@ -49,18 +52,26 @@ class OwnerPreferences:
                 held=sum_of(used),
                 onboarded=onboarded(node) or Resources(),
                 offered=requested.price,
+                foreign=owner.kind == Identity.Kind.PEER,
+                under_contract=bool(self._cover.contract or self._cover.against),
                 now=timezone.now(),
             )
 
     def reasons(self, asked: RequestedNode) -> tuple[Reason, ...]:
-        """Return every preference that excludes this ensemble node beside those taken before it."""
+        """Return every preference and contract that excludes this ensemble node beside those taken before it."""
+        pinned = asked.peer == self._node.peer_id
+        found = (
+            *self._paused,
+            *self._cover.reasons(asked.parts, self._giving_way, pinned=pinned, empty=self._empty),
+        )
         if not self._node.preferences:
-            return self._paused
+            return found
         executors = frozenset(name for name, _ in asked.executors)
         facts = replace(self._facts, needed=sum_of([self._taken, *asked.parts]), executors=executors)
-        return (*self._paused, *compare(self._node.preferences, facts, passing=not self._empty))
+        return (*found, *compare(self._node.preferences, facts, passing=not self._empty))
 
     def take(self, asked: RequestedNode) -> None:
         """Count an ensemble node as taken, for the checks that follow."""
+        self._cover.take(asked.parts)
         if self._node.preferences:
             self._taken = sum_of([self._taken, *asked.parts])

@@ -15,7 +15,7 @@ from django.utils import timezone
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
 from capabilities.rules.refusal import Refusal
-from deployments.bids.rules.request import LATER_FEATURES, PARTS_SINCE, Requested
+from deployments.bids.rules.request import LATER_FEATURES, PARTS_SINCE, Requested, contracts_of
 from deployments.bids.rules.signed import answer_read
 from deployments.bids.services.alternatives import alternatives
 from deployments.bids.services.bid_terms import Bidder, hosts_of
@@ -24,6 +24,7 @@ from deployments.bids.services.locks import bid_lock
 from deployments.bids.services.predecessors import predecessors_named
 from deployments.consent.rules import CONSENT, AllowedSites, Offered, own_only_line
 from deployments.consent.selectors import allowed_sites_of
+from deployments.cost.services.cover import Cover, Providers
 from deployments.models import Bid, BidRequest, Deployment, Part
 from deployments.rights.services import rights_on
 from deployments.rules import states
@@ -113,6 +114,7 @@ def own_answers(
     bids = []
     nodes = own_nodes()
     hosts = hosts_of(nodes, nodes[0]) if nodes else {}
+    contract = Cover.of(owner, requested.contracts, now).contract
     for number, node in enumerate(nodes):
         # `usage` was measured on the host node, which is the first one; for the others the last sample counts.
         measured = (usage or usage_of(node)) if number == 0 else None
@@ -120,7 +122,14 @@ def own_answers(
         fitting = Fitting(node, measured, ahead=first, claimant=requested.claimant)
         spare = fitting.spare(own=not request.site)
         bidder = Bidder(
-            node, request.ensemble_id, request.round, now, spare, hosts[node.pk], rights_on(node, owner)
+            node,
+            request.ensemble_id,
+            request.round,
+            now,
+            spare,
+            hosts[node.pk],
+            rights_on(node, owner),
+            contract,
         )
         found = offers(node, requested, measured, owner=owner, fitting=fitting)
         instead = alternatives(node, requested, measured, found, owner=owner, ahead=first)
@@ -175,6 +184,7 @@ def sites_to_ask(
     later = sorted(requested.later_features)
     asked, silent = [], {}
     pins = {node.peer for node in requested.nodes}
+    providers = Providers(requested.contracts)
     for peer in peers:
         ids = set(peer_keys(peer))
         if "" not in pins and not pins & ids:
@@ -183,6 +193,8 @@ def sites_to_ask(
             silent[peer.did] = EXCLUDED
         elif peer.did in without:
             silent[peer.did] = without[peer.did]
+        elif why := providers.bars(peer.did, pinned=bool(pins & ids)):
+            silent[peer.did] = why
         elif peer.greeted_at and (unknown := [one for one in later if not peer.reaches(LATER_FEATURES[one])]):
             runs = f"release {peer.version}" if peer.version else "an earlier release"
             needed = ", ".join(f"{one} needs release {LATER_FEATURES[one]}" for one in unknown)
@@ -251,7 +263,7 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
     allowed = allowed_sites_of(request.deployment) if request.deployment else AllowedSites()
     faults: list[str] = []
     names = {item["V1"]["NodeID"]: item["V1"].get("Peer", "") for item in request.request["Request"]}
-    keys = peer_keys(peer)
+    keys, providers = peer_keys(peer), Providers(contracts_of(request.request))
     listed = document.get("Bids") if isinstance(document, dict) else None
     if not isinstance(listed, list):
         faults.append("its answer has no list of bids")
@@ -270,6 +282,10 @@ def round_answered(request: BidRequest, peer: Peer, document: Any) -> None:
             continue
         if names[answer.ensemble_node] not in {"", answer.peer}:
             faults.append(f"it bids for {answer.ensemble_node}, which is pinned to another peer")
+            continue
+        pinned = bool(names[answer.ensemble_node])
+        if not answer.reasons and (why := providers.bars_bid(peer.did, answer.terms.contract, pinned=pinned)):
+            faults.append(why)
             continue
         node = node_learn(peer, answer.peer, answer.handle, answer.location)
         if not answer.reasons and node.router_engine != answer.terms.router:

@@ -46,6 +46,8 @@ def _not_kept(facts: Facts, job: Job, one: Instance, now: datetime) -> str:
         return "its orchestrator did not start it before the commit expired" if expired else ""
     if one.leased and 0 < job.lease_s < silent_s:
         return f"its orchestrator was silent for {silent_s:.0f} s"
+    if one.uncovered:
+        return "its contract has ended"
     if one.spare:
         return wording.unwelcome(one.machine)
     return wording.reclaimed(one.machine) if one.machine.reclaimed and not facts.launching else ""

@@ -82,7 +82,7 @@ MEMBERS: fragments.Schema = {
     "contracts": {
         "type": "object",
         "additionalProperties": fragments.members(CONTRACT, "a contract", "did"),
-        "description": "contracts by name, each with the DID of its host",
+        "description": "the contracts under which it runs, by name",
     },
     "escalation_strategy": fragments.one_of(ESCALATIONS, "when recovery fails"),
     "max_runtime": fragments.duration("the longest time from Running to its end"),

@@ -1,4 +1,4 @@
-"""The notice with which a machine's owners take it back: at the end of guest hours, or by a drain.
+"""The notice with which a machine's owners take it back: at the end of guest hours or of a contract, or by a drain.
 
 The notice is a fact of each instance, so it reaches the orchestrator on any site. That moves the work away
 (`deployments.engine.rules.moving`). What is still there at the end is retired (`retiring.evicted`).
@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from django.db import transaction
-from django.db.models import Q
+from django.db.models import Exists, OuterRef, Q
 
 from deployments.ensemble.model import AllocationType
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Contract, Deployment
 from deployments.rules import states
 from deployments.rules.events import EventKind, News
 from deployments.services.timeline import announce, record
@@ -46,6 +46,12 @@ def _notices(node: Node, now: datetime) -> list[Notice]:
         found.append(
             Notice(~Q(owner__did__in=setting["own"]), f"{node.name} is for its owners {when}", ends_at)
         )
+    live = Allocation.objects.filter(contract=OuterRef("pk"), node=node).exclude(
+        status__in=states.ALLOCATION_TERMINAL
+    )
+    for contract in Contract.objects.filter(Exists(live), leave_at__lte=now).defer("document"):
+        text = f"{contract} ends on {contract.ends_at:%a %H:%M %Z}"
+        found.append(Notice(Q(contract=contract), text, contract.ends_at))
     return sorted(found, key=lambda one: (one.ends_at is None, one.ends_at))
 
 

@@ -13,13 +13,15 @@ from django.utils import timezone
 
 from capabilities.models import Identity
 from capabilities.rules.numbers import NUMBERS
-from deployments.bids.rules.request import named_ports, needed
+from deployments.bids.rules.request import named_ports, needed, needed_by_node
+from deployments.bids.rules.signed import Terms
 from deployments.bids.services.predecessors import NO_CHANGE, Change, claimant_of
+from deployments.cost.rules.tariff import Tariff, rates_in, tariff_of
 from deployments.ensemble import levels
 from deployments.ensemble.document import allocation_document
 from deployments.ensemble.manifest import allocation_id
 from deployments.ensemble.model import COMPLETED, Ensemble, NodeSpec
-from deployments.models import Allocation, Deployment
+from deployments.models import Allocation, Contract, Deployment
 from deployments.placement.services.neighbours import Neighbours, Placed
 from deployments.rights.rules import Rights
 from deployments.rights.services import rights_placed
@@ -41,12 +43,12 @@ def commit_placement(
     attempts: Mapping[str, int] = MappingProxyType({}),
     change: Change = NO_CHANGE,
     spare: bool = False,
-    promised: Mapping[Node, Rights] = MappingProxyType({}),
+    terms: Mapping[str, Terms] = MappingProxyType({}),
 ) -> list[Allocation]:
     """Store the instances that a round has placed, and commit resources and ports for those of this site.
 
     `providers` has the node of each ensemble node, and `attempts` how often allocations were started on other sites.
-    `spare`: they are a standby. `promised` has the rights that nodes of other sites have named in their bids.
+    `spare`: they are a standby. `terms` has the bid of each ensemble node that runs for or on another site.
     Raise Refusal with every reason if one commit fails.
     """
     keys = _keys(deployment)
@@ -60,7 +62,9 @@ def commit_placement(
             items.setdefault(node, []).append(neighbours.item(placed[name]))
     granted = _commit(deployment, items, usage, _until(deployment), change.outdated)
     depth, limits = levels(ensemble), allocation_limits(ensemble)
-    rights = {**promised, **rights_placed(deployment, providers.values())}
+    promised = {providers[name]: Rights.ALLOWED for name, one in terms.items() if one.default_rights}
+    rights = promised | rights_placed(deployment, providers.values())
+    priced = _priced(deployment, ensemble, terms)
     rows = []
     for node_name, node in providers.items():
         for name in ensemble.nodes[node_name].allocations:
@@ -92,10 +96,32 @@ def commit_placement(
                 dns_name=spec.dns_name,
                 ports=ports_given(ensemble.nodes[node_name], name, grant.ports) if grant else [],
             )
+            if name in priced:
+                row.contract, row.tariff = priced[name][0], priced[name][1].document()
             if grant:
                 row.in_way, row.gap = neighbours.in_way(placed[name], grant.ports, grant.lenders)
             rows.append(row)
     return Allocation.objects.bulk_create(rows)
+
+
+def _priced(
+    deployment: Deployment, ensemble: Ensemble, terms: Mapping[str, Terms]
+) -> dict[str, tuple[Contract | None, Tariff]]:
+    """Return for each allocation with a bid the contract and the price that its instance keeps until its end."""
+    contracts = Contract.objects.in_bulk({bid.contract for bid in terms.values()} - {""})
+    found = {}
+    for node_name, bid in terms.items():
+        spec, contract = ensemble.nodes[node_name], contracts.get(bid.contract)
+        rates = rates_in(bid.price, bid.rates, needed_by_node(spec, ensemble))
+        payment = contract.paper.terms.payment_details if contract else None
+        # An update places only some allocations of an ensemble node.
+        shares = len(ensemble_in(deployment.version_id).nodes[node_name].allocations)
+        for name in spec.allocations:
+            found[name] = (
+                contract,
+                tariff_of(rates, payment, needed(ensemble.allocations[name].resources), shares),
+            )
+    return found
 
 
 @dataclass(frozen=True, slots=True)

@@ -42,8 +42,8 @@ class Chosen:
 
 def bids_take(
     invoker: Identity, chosen: Chosen, ensemble: Ensemble, now: datetime
-) -> tuple[dict[str, Node], BidRequest]:
-    """Return this site's node for each ensemble node, and the request that they have bid for.
+) -> tuple[dict[str, Bid], BidRequest]:
+    """Return this site's bid for each ensemble node, and the request that they answer.
 
     Raise Refusal `no_bid` (also for a bid that was used), `bid_expired`, `not_as_bid` or `confinement`.
     A pause of lending also withdraws the bids that were made before it.
@@ -53,7 +53,8 @@ def bids_take(
     request = BidRequest.objects.filter(
         site=invoker.did, ensemble_id=chosen.ensemble_id, round=chosen.nonce
     ).first()
-    providers = _bid_for(request, chosen, ensemble, now)
+    bids = _bid_for(request, chosen, ensemble, now)
+    providers = {name: bid.node for name, bid in bids.items()}
     assert request is not None  # there are bids
     for node in set(providers.values()):
         # Each node checks only its own part, against what its owner allows.
@@ -65,7 +66,7 @@ def bids_take(
             raise Refusal("declined", reasons[0].message, status=409, hint=reasons[0].hint, reasons=reasons)
     bid_unlock(invoker, chosen.ensemble_id)
     _bids_taken(request, providers)
-    return providers, request
+    return bids, request
 
 
 def refuse_declined(invoker: Identity, deployment: Deployment, rows: Sequence[Allocation]) -> None:
@@ -81,16 +82,14 @@ def refuse_declined(invoker: Identity, deployment: Deployment, rows: Sequence[Al
                     raise Refusal("declined", sentence(reasons[0]), status=409)
 
 
-def _bid_for(
-    request: BidRequest | None, chosen: Chosen, ensemble: Ensemble, now: datetime
-) -> dict[str, Node]:
-    """Return this site's node for each ensemble node; raise Refusal unless it has a valid bid for exactly that."""
+def _bid_for(request: BidRequest | None, chosen: Chosen, ensemble: Ensemble, now: datetime) -> dict[str, Bid]:
+    """Return this site's bid for each ensemble node; raise Refusal unless it is valid, and for exactly that."""
     rows = request.bids.select_related("node__identity") if request else ()
     bids = {(row.ensemble_node, row.node.peer_id): row for row in rows}
     listed = request.request["Request"] if request else ()
     answered = {str(one["NodeID"])[:255]: one for one in (item["V1"] for item in listed)}
     requested = {node.name: node.document() for node in Requested.of(ensemble, list(chosen.peers)).nodes}
-    providers = {}
+    found = {}
     for name, peer_id in chosen.peers.items():
         bid = bids.get((name, peer_id))
         if bid is None or bid.verdict != Bid.Verdict.OFFERED:
@@ -126,8 +125,8 @@ def _bid_for(
                     for key in differing
                 ),
             )
-        providers[name] = bid.node
-    return providers
+        found[name] = bid
+    return found
 
 
 def _bids_taken(request: BidRequest, providers: Mapping[str, Node]) -> None:

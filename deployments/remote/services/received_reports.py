@@ -14,6 +14,7 @@ from django.db.models import Q, QuerySet
 
 from deployments.allocation.services.lifecycle import allocations_write_off
 from deployments.allocation.services.recovery import group_goes_on
+from deployments.cost.services.mirror import spans_infer, spans_take
 from deployments.ensemble.graph import far_dependencies
 from deployments.models import Allocation, Deployment, Part
 from deployments.nodes.services.loss import note_node_back, note_node_lost
@@ -115,6 +116,10 @@ def _take_instances(part: Part, report: JobState, now: datetime) -> None:
         if absent := [row.pk for row in unended if row.generation <= part.observed_generation]:
             gone(Allocation.objects.filter(pk__in=absent), now)
             changed = True
+    if report.metered:
+        spans_take(part, report.metered, now)
+    elif changed and report.metered is None:
+        spans_infer(part, now)
     if strays and not part.behind:
         # The site takes this generation for another one, as after a restored backup.
         part.generation += 1

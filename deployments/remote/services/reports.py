@@ -14,6 +14,7 @@ from django.db.models.functions import Greatest
 from capabilities.rules import gojson
 from capabilities.rules.numbers import NUMBERS
 from deployments.bids.services.bid_terms import hosts_of
+from deployments.cost.services.meter import spans_told
 from deployments.models import Allocation, Deployment, Job
 from deployments.remote.messages import JobState, Wanted
 from deployments.remote.rules.reports import COLUMNS, InstanceReport, Observed
@@ -57,6 +58,7 @@ def _report_of(deployment: Deployment, job: Job) -> Report:
         generation=None if job.whole else job.generation,
         allocations=[_instance(row, job, hosts.get(row.node_id, "")).document() for row in rows],
         network=reports_of(deployment, job),
+        metered=None if job.whole else spans_told(deployment.pk, job.site, len(rows)),
     )
     return Report(job, state)
 

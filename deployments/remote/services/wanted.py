@@ -109,9 +109,16 @@ def _wanted_part(part: Part, lease: Lease, now: datetime) -> Due:
         ensemble=ensemble_document(ensemble) if ensemble and held else None,
         environment=environment_of(part.deployment) if goes_on else {},
         lease_s=lease.seconds,
+        person_name=_name_told(part) if held else None,
         network=plan_for(part),
     )
     return Due(PART, request, part.generation, held)
+
+
+def _name_told(part: Part) -> str | None:
+    return (
+        str(part.deployment.owner) if Peer.objects.filter(did=part.site, gets_names=True).exists() else None
+    )
 
 
 def _step(part: Part, lease: Lease, now: datetime) -> Due:

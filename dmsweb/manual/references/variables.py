@@ -161,6 +161,7 @@ GROUPS: dict[str, list[Variable]] = {
         V("DMS_FILES_KEPT_S", "uploads that nothing uses"),
         V("DMS_IMAGE_KEPT_S", "container images that nothing uses"),
         V("DMS_USAGE_KEPT_S", "usage by hour"),
+        V("DMS_CHARGES_KEPT_S", "the meter of costs"),
         V("DMS_EVENT_RETENTION_S", "timelines of nodes"),
         V("DMS_AUDIT_KEPT_S", "the [audit log](audit.md)"),
     ],

@@ -17,16 +17,19 @@ ABOVE_LIMIT: Final = "price_above_limit"
 RATES_HINT: Final = 'write "0.02 EUR per core, 0.005 EUR per GiB, 0.40 EUR per GPU", "0.50 EUR", or "free"'
 # The sum for an hour has so many decimals, and so has a rate.
 DECIMALS: Final = 6
-_CURRENCY: Final = re.compile(r"[A-Z][A-Z0-9]{1,9}")
+CURRENCY_PATTERN: Final = "[A-Z][A-Z0-9]{1,9}"
+_CURRENCY: Final = re.compile(CURRENCY_PATTERN)
 # Decimals of 40 characters can be added and multiplied exactly.
 _EXACT: Final = Context(prec=100)
 _RATE: Final = re.compile(
-    r"(\S+)(?: +([A-Za-z]\w*))?(?: *(?:/|\bper\b|\bfor each\b) *(?:1 )?(\w+)(?:[ -]hour)?)?", re.ASCII
+    r"(\S+)(?: +([A-Za-z]\w*))?(?: *(?:/|\bper\b|\bfor each\b) *(?:1 )?(\w+(?:-month)?)(?:[ -]hour)?)?",
+    re.ASCII,
 )
 _UNITS: Final = {
     **dict.fromkeys(("core", "cores", "cpu"), "core"),
     **dict.fromkeys(("gib", "memory"), "memory"),
     **dict.fromkeys(("gpu", "gpus"), "gpu"),
+    "gib-month": "volume",
     **dict.fromkeys(("", "hour", "h"), "amount"),
 }
 
@@ -82,13 +85,15 @@ def money_or_none(value: Any) -> Money | None:
 class Rates:
     """The rates of an owner for an hour: `core`, `memory` and `gpu` for each core, GiB and GPU.
 
-    `amount` is a fixed part for each ensemble node. Earlier releases know only the fixed amount."""
+    `amount` is a fixed part for each ensemble node. Earlier releases know only the fixed amount.
+    `volume` is for each GiB that another site stores in volumes, and for 30 days."""
 
     currency: str = ""
     amount: Decimal = Decimal(0)
     core: Decimal = Decimal(0)
     memory: Decimal = Decimal(0)
     gpu: Decimal = Decimal(0)
+    volume: Decimal = Decimal(0)
 
     @classmethod
     def parse(cls, value: Any) -> Rates:
@@ -110,21 +115,17 @@ class Rates:
         }
         return {"amount": parts.pop("amount"), "currency": self.currency} | parts
 
-    def hour(self, needed: Resources) -> Money:
-        """Return the sum for an hour of these resources. A portion of a GPU counts as one.
+    def of_resources(self, needed: Resources) -> Decimal:
+        """Return the exact sum for an hour of these resources, without the fixed part. A portion of a GPU is one."""
+        cores = _EXACT.divide(_EXACT.multiply(self.core, needed.cpu_centicores), Decimal(100))
+        memory = _EXACT.divide(_EXACT.multiply(self.memory, needed.ram_bytes), Decimal(GIB))
+        return _EXACT.add(_EXACT.add(cores, memory), _EXACT.multiply(self.gpu, len(needed.gpus)))
 
-        It is rounded up, so that a tiny sum does not become free.
-        """
+    def hour(self, needed: Resources) -> Money:
+        """Return the sum for an hour of an ensemble node. It is rounded up, so that a tiny sum does not become free."""
         if not (self.core or self.memory or self.gpu):
             return Money(self.amount, self.currency)
-        parts = (
-            _EXACT.divide(_EXACT.multiply(self.core, needed.cpu_centicores), Decimal(100)),
-            _EXACT.divide(_EXACT.multiply(self.memory, needed.ram_bytes), Decimal(GIB)),
-            _EXACT.multiply(self.gpu, len(needed.gpus)),
-        )
-        total = self.amount
-        for part in parts:
-            total = _EXACT.add(total, part)
+        total = _EXACT.add(self.amount, self.of_resources(needed))
         total = total.quantize(Decimal(1).scaleb(-DECIMALS), ROUND_CEILING, _EXACT)
         return Money(Decimal(_trimmed(total)), self.currency)
 
@@ -140,7 +141,13 @@ class Rates:
 
 
 # The parts of a price, and the text after the amount of each.
-PARTS: Final = {"core": " per core", "memory": " per GiB", "gpu": " per GPU", "amount": ""}
+PARTS: Final = {
+    "core": " per core",
+    "memory": " per GiB",
+    "gpu": " per GPU",
+    "amount": "",
+    "volume": " per GiB-month",
+}
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,6 +34,8 @@ PREFER: Final = "prefer"
 IDLE_GPUS: Final = "idle_gpus"
 # The preference that gives the containers of this site's people the tight rights of guests.
 CONTAINER_RIGHTS: Final = "container_rights"
+# The preference with which a node runs work of other sites only under a contract. It has the original's name.
+CONTRACTS: Final = "require_contracts_for_deployment"
 DEFAULT, TIGHT = "default", "tight"
 IDLE_MOST_H: Final = 720.0
 _CLOCK = re.compile(r"([01][0-9]|2[0-3]):([0-5][0-9])|24:00")
@@ -43,7 +45,7 @@ _DID = re.compile(r"did:[a-z0-9]+:\S{1,250}")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
     """The facts of a request: its owner, the resources and executors it needs, what the owner uses here already, the
-    price that the owner offers, and the time."""
+    price that the owner offers, and the time. `foreign`: the owner is another site."""
 
     owner: str
     executors: frozenset[str]
@@ -51,6 +53,8 @@ class Facts:
     held: Resources = field(default_factory=Resources)
     onboarded: Resources = field(default_factory=Resources)
     offered: Money | None = None
+    foreign: bool = False
+    under_contract: bool = False
     now: datetime
 
 
@@ -168,7 +172,7 @@ def _read_price(value: Any) -> dict[str, str]:
 def _judge_price(setting: Mapping[str, str], facts: Facts) -> Iterable[Reason]:
     least = Money.parse(setting)
     offered = facts.offered
-    if not least.amount:
+    if not least.amount or facts.under_contract:
         return
     if offered is None or offered.currency != least.currency or offered.amount < least.amount:
         yield Reason(
@@ -178,6 +182,22 @@ def _judge_price(setting: Mapping[str, str], facts: Facts) -> Iterable[Reason]:
             needed=str(least),
             available=str(offered) if offered else "no price offered",
             hint=f'set it in the ensemble: metadata: {{price: "{least}"}}',
+        )
+
+
+def _read_switch(value: Any) -> bool:
+    if not isinstance(value, bool):
+        raise Unclear("write true or false")
+    return value
+
+
+def _judge_contracts(required: bool, facts: Facts) -> Iterable[Reason]:
+    if required and facts.foreign and not facts.under_contract:
+        yield Reason(
+            f"preferences.{CONTRACTS}",
+            "this node runs work of other sites only under a contract",
+            "contracts",
+            hint="sign a contract with its site, and name that in the ensemble: contracts: {NAME: {did: DID}}",
         )
 
 
@@ -401,6 +421,9 @@ register(
     Policy(
         CONTAINER_RIGHTS, "rights of containers of this site: default or tight", _read_rights, _judge_nothing
     )
+)
+register(
+    Policy(CONTRACTS, "whether other sites need a contract: true or false", _read_switch, _judge_contracts)
 )
 register(Policy(OWN_SITE, "public ports for people of this site", _read_ports, _judge_nothing))
 register(Policy(OTHER_SITES, "public ports for other sites", _read_ports, _judge_nothing))

@@ -24,12 +24,15 @@ class Kind(StrEnum):
     NEARLY_USED = "nearly_used"
     MUST_MOVE = "must_move"
     SHARED = "shared"
+    BUDGET = "budget"
     NODE_LOST = "node_lost"
     SITE_LOST = "site_lost"
     DISK_FULL = "disk_full"
     FIREWALL_DOWN = "firewall_down"
     BACKUP_FAILED = "backup_failed"
     EXPIRING = "expiring"
+    CONTRACT = "contract"
+    STATEMENT = "statement"
 
 
 class Way(StrEnum):
@@ -65,12 +68,17 @@ ABOUT: Final[Mapping[Kind, About]] = {
     Kind.NEARLY_USED: About("Time or quota is nearly used", "clock", "orange"),
     Kind.MUST_MOVE: About("Work has to move", "arrows-exchange", "orange"),
     Kind.SHARED: About("Something is shared with you", "user-plus", "blue"),
+    Kind.BUDGET: About("A budget is nearly or wholly spent", "coins", "orange"),
     Kind.NODE_LOST: About("A machine is lost", "server-2", "red", operators=True),
     Kind.SITE_LOST: About("A site is lost", "world", "red", operators=True),
     Kind.DISK_FULL: About("A disk is nearly full", "database", "orange", operators=True),
     Kind.FIREWALL_DOWN: About("A firewall is down", "shield-lock", "red", operators=True),
     Kind.BACKUP_FAILED: About("A backup or its proof has failed", "archive", "red", operators=True),
     Kind.EXPIRING: About("A certificate or grant is about to end", "certificate", "orange", operators=True),
+    Kind.CONTRACT: About(
+        "A site proposes, accepts or ends a contract", "certificate", "orange", operators=True
+    ),
+    Kind.STATEMENT: About("A statement is signed, or marked as paid", "coins", "orange", operators=True),
 }
 
 

@@ -114,6 +114,15 @@ _ROWS: Final[tuple[tuple[str, str, Colour, tuple[str, ...]], ...]] = (
     ("No way", "circle-x", "red", ()),
     ("Connected", "circle-check", "green", ()),
     ("Not connected", "circle-dashed", "grey", ()),
+    # Contracts and statements.
+    ("Proposed", "clock", "grey", ()),
+    ("Accepted", "check", "grey", ()),
+    ("Settled", "circle-check", "green", ()),
+    ("Being signed", "loader-2", "blue", ("due", "unsigned")),
+    ("Unpaid", "clock", "orange", ()),
+    ("Marked as paid", "clock", "grey", ("marked",)),
+    ("Paid", "circle-check", "green", ()),
+    ("Nothing due", "check", "grey", ("nothing_due",)),
     # Rights.
     ("Allowed", "circle-check", "green", ()),
     ("Active", "circle-check", "green", ()),

@@ -104,6 +104,8 @@ class Provider:
     ports: dict[str, list[int]] = field(default_factory=dict)
     default_rights: bool = False
     router: str = ""  # the engine on which it runs routers
+    sequence: int = 0
+    terms: dict[str, Any] = field(default_factory=dict)  # further members of its bids
 
     def __post_init__(self) -> None:
         self.other.answer = self.answer
@@ -147,6 +149,7 @@ class Provider:
             coordinates=self.coordinates,
             default_rights=self.default_rights,
             router=self.router,
+            **self.terms,
         )
         return [
             bid_sign(
@@ -189,7 +192,7 @@ class Provider:
         }
 
     def report(self, key: str, epoch: int = 0, **more: Any) -> dict[str, Any]:
-        job = self.jobs[key]
+        job, self.sequence = self.jobs[key], max(time.time_ns() // 1000, self.sequence + 1)
         if job.generation:
             rows = [self.instance(wish) for wish in job.instances.values()]
             more = {"Generation": job.generation} | more
@@ -198,7 +201,7 @@ class Provider:
         return {
             "EnsembleID": key,
             "Epoch": epoch or job.epoch,
-            "Sequence": time.time_ns() // 1000,
+            "Sequence": self.sequence,
             "Status": self.status,
             "Reason": "",
             "LeaseOver": self.lapsed,

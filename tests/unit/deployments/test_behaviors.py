@@ -145,11 +145,11 @@ def test_an_unknown_allocation_is_answered_with_the_known_ones(site: Site) -> No
 
 def test_what_is_not_acted_on_is_said(site: Site) -> None:
     tree = world.ensemble({"one": world.allocation(failure_recovery="one_for_one")})
-    tree["contracts"] = {"c": {"did": "did:key:z"}}
+    tree["allocations"]["one"]["resources"]["disk"]["vendor"] = "any"
     pk = site.ask(site.alice, "new", Ensemble=tree)["EnsembleID"]
     events = site.ask(site.alice, "info", ID=pk)["Events"]
     said = [event["text"] for event in events if event["kind"] == "notice"]
-    assert [text.split(":")[0] for text in said] == ["contracts"]
+    assert [text.split(":")[0] for text in said] == ["allocations.one.resources.disk.vendor"]
     plain = deploy(site, site.alice)
     assert not [
         event for event in site.ask(site.alice, "info", ID=plain)["Events"] if event["kind"] == "notice"

@@ -56,6 +56,7 @@ NOT_RECORDED = {
         "arraytask",
         "bid",
         "bidrequest",
+        "charge",
         "schedulerun",
         "deploymentevent",
         "execsession",

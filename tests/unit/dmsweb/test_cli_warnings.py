@@ -14,11 +14,13 @@ from dmsweb.cli.deployment.deploy import deploy
 from tests.unit.deployments import world
 
 ID = "a" * 64
+IN_VAIN = "allocations.a.resources.disk.vendor"
 
 
 @pytest.fixture
 def file(tmp_path: Path) -> str:
-    tree = world.ensemble({"a": world.allocation("service")}, contracts={"c": {"did": "did:key:z"}})
+    tree = world.ensemble({"a": world.allocation("service")})
+    tree["allocations"]["a"]["resources"]["disk"]["vendor"] = "any"
     path = tmp_path / "vain.yaml"
     path.write_text(json.dumps(tree))
     return str(path)
@@ -37,13 +39,13 @@ def test_deploy_warns_first(
 
     monkeypatch.setattr(Session, "call", call)
     deploy.main(["-f", file, "--json"], standalone_mode=False)
-    assert "contracts: has no effect" in said[0]
+    assert f"{IN_VAIN}: has no effect" in said[0]
     answer = json.loads(capsys.readouterr().out)
     assert (answer["id"], answer["volumes"]) == (ID, [])
-    assert [one["path"] for one in answer["warnings"]] == ["contracts"]
+    assert [one["path"] for one in answer["warnings"]] == [IN_VAIN]
 
 
 def test_strict_refuses_before_a_node_is_asked(file: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Session, "call", lambda *asked: pytest.fail("a node was asked"))
-    with pytest.raises(Refusal, match="contracts"):
+    with pytest.raises(Refusal, match="vendor"):
         deploy.main(["-f", file, "--strict"], standalone_mode=False)

@@ -26,6 +26,7 @@ ACTED_ON = {
     "supervisor": ("deployments/allocation/rules/recovery.py", "ensemble.supervisor"),
     "scripts": ("workers/allocation/request.py", "scripts"),
     "exclude_peers": ("deployments/bids/rules/request.py", "ensemble.exclude_peers"),
+    "contracts": ("deployments/submit.py", "ensemble.contracts"),
     "metadata": ("deployments/rules/names.py", 'config.metadata.get("name")'),
     "escalation_strategy": ("deployments/allocation/rules/recovery.py", "escalation_strategy"),
     "max_runtime": ("deployments/services/stop.py", "max_runtime_s"),
@@ -118,7 +119,6 @@ def test_each_member_of_the_schema_is_acted_on_or_listed() -> None:
 @pytest.mark.parametrize(
     ("changes", "path"),
     [
-        ({"contracts": {"c": {"did": "did:key:z"}}}, "contracts"),
         ({"allocation": {"keys": [{"type": "ssh", "file": "ssh-rsa A"}]}}, f"{A}.keys"),
         (
             {"node": {"location": {"reject": [{"continent": "EU", "asn": 1}]}}},

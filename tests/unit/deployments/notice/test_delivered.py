@@ -12,6 +12,7 @@ from django.utils import timezone
 
 from capabilities import services
 from capabilities.models import Identity
+from deployments.cost.services.budgets import budgets_warn
 from deployments.engine.advance import deployment_advance
 from deployments.nodes.services.notice import notices_give
 from deployments.notice.limits import times_tell
@@ -30,6 +31,7 @@ from node.workers.services import beat, newly_lost
 from tests.support.backups import set_up_repository
 from tests.support.receivers import HOST, Mails, Webhooks
 from tests.unit.deployments import updating
+from tests.unit.deployments.cost.books import Partner, charged
 from tests.unit.deployments.notice import causes
 from tests.unit.deployments.notice.causes import ALWAYS, completes, crashes, one, running
 from tests.unit.deployments.played_site import Provider, known
@@ -88,6 +90,17 @@ def trouble_with_site(site: House, patch: pytest.MonkeyPatch, folder: Path) -> N
     sites_tell(timezone.now() + timedelta(minutes=5), with_lost_work=())
 
 
+def news_of_money(site: House) -> None:
+    """Cause a notice about a budget for `person`, and one about a contract and a statement for operators."""
+    lab, before = Partner(site.node), timezone.now() - timedelta(seconds=1)
+    lab.sends(lab.proposal())
+    charged(lab.did, before - timedelta(days=40), 3_600).save()
+    lab.signs(lab.claim())
+    charged(lab.did, before, 0, given=False, owner=site.person, per_s=0).save()
+    ask(site.root, "/dms/node/cost/budget/set", For="person", Amount="1 EUR")
+    budgets_warn(timezone.now())
+
+
 def listen(site: House, hooks: Webhooks) -> dict[str, str]:
     """Let both people take all kinds by mail and by webhook; return their signing secrets."""
     secrets = {}
@@ -112,6 +125,7 @@ def test_each_kind_reaches_servers_that_were_down_and_a_repeat_has_the_same_id(
         trouble_with_work(site)
         settings.FIREWALL = True
         trouble_with_site(site, monkeypatch, tmp_path / "repository")
+        news_of_money(site)
         work()
 
         # The servers come back and read what arrives, but do not confirm it at first.

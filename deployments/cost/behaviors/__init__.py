@@ -1,0 +1,1 @@
+"""Behaviors about costs."""

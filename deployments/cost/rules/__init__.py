@@ -1,0 +1,1 @@
+"""The arithmetic of costs, and the documents that two sites sign."""

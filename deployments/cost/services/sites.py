@@ -1,0 +1,38 @@
+"""The other sites, as people name them in requests about costs."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from django.db.models import Q
+
+from capabilities.models import Identity
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from node.models import Peer
+from node.peers.selectors.names import SiteNames
+
+
+class Names(SiteNames):
+    """Names of sites, also of those whose agreement with this one has ended."""
+
+    @cached_property
+    def _former(self) -> dict[str, str]:
+        return dict(Identity.objects.filter(kind=Identity.Kind.PEER).values_list("did", "name"))
+
+    def name(self, did: str) -> str:
+        return super().name(did) if self.peer(did) else self._former.get(did) or did
+
+
+def peer_named(text: str) -> Peer:
+    """Return the known site with this name or DID. Raise Refusal."""
+    found = list(Peer.objects.filter(Q(did=text) | Q(name=text))[:2]) if text else []
+    if len(found) != 1:
+        detail = f"{'several sites are' if found else 'no other site is'} called {text!r}"
+        raise Refusal("not_found", detail, status=404, hint=f"give its DID, which {DMS} peers list shows")
+    return found[0]
+
+
+def did_named(text: str) -> str:
+    """Return the DID of a site with this name or DID, which need not be known any more; empty for an empty text."""
+    return text if not text or text.startswith("did:") else peer_named(text).did
