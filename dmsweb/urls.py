@@ -34,6 +34,7 @@ urlpatterns: list[URLPattern | URLResolver] = [
     path("vm-images/", include("deployments.vm.urls")),
     path("queue/", include("deployments.queue.urls")),
     path("usage/", include("deployments.usage.urls")),
+    path("costs/", include("deployments.cost.urls")),
     path("jobs/", include("deployments.remote.urls")),
     path("notices/", include("node.notice.urls")),
     path("hooks/<str:secret>", hook_called, name="hook"),

@@ -39,6 +39,7 @@ OWN_QUERIES = frozenset(
         "login",
         "long_lists",
         "moved_allocation",
+        "pages_costs",
         "pages_deployments",
         "pages_requests",
         "pages_sites",

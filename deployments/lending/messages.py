@@ -49,6 +49,9 @@ class LentWork(Message):
     services: list[str] = Field(alias="Services")
     status: str = Field(alias="Status")
     site: str = Field(alias="Site", description="The name of the site for which it runs.")
+    person: str = Field(
+        "", alias="Person", description="Empty unless the site tells the names of its people."
+    )
     machine: str = Field(alias="Machine")
     size: Amount = Field(alias="Size")
     since: datetime = Field(alias="Since")

@@ -12,7 +12,7 @@ from capabilities.models import Identity
 from capabilities.token.rules.chains import implies
 from deployments.bids.services.rounds import REQUEST
 from deployments.lending.messages import Amount, LendingResponse, LentMachine, LentWork
-from deployments.models import Allocation, LendingPause, UsageHour
+from deployments.models import Allocation, Job, LendingPause, UsageHour
 from deployments.rules import states
 from deployments.selectors import allocations_visible_to
 from deployments.usage.services import usage_uncounted
@@ -71,6 +71,7 @@ def _work(viewer: Identity) -> list[LentWork]:
     parts: dict[tuple[str, object], list[Allocation]] = defaultdict(list)
     for row in rows.defer("spec").order_by("-created_at", "pk")[:INSTANCES_SHOWN]:
         parts[row.deployment_id, row.node_id].append(row)
+    people = dict(Job.objects.filter(over=False).exclude(person_name="").values_list("pk", "person_name"))
     return [
         LentWork(
             id=first.deployment_id,
@@ -78,6 +79,7 @@ def _work(viewer: Identity) -> list[LentWork]:
             services=sorted({row.name for row in (first, *others)}),
             status=first.deployment.status,
             site=str(first.owner),
+            person=people.get(first.deployment_id, ""),
             machine=first.node.name,
             size=Amount.of(sum_of([row.resources for row in (first, *others)])),
             since=min(row.created_at for row in (first, *others)),

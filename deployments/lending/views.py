@@ -13,14 +13,18 @@ from django.utils import timezone
 from django.views.decorators.http import require_http_methods
 
 from capabilities.caller import identity_of
+from deployments.cost.rules.amounts import Sum, in_words
+from deployments.cost.rules.spans import month_of, second
+from deployments.cost.selectors import accounts
 from deployments.lending import rules
 from deployments.lending.behaviors import PAUSE, STATUS
 from deployments.lending.messages import LentMachine
 from deployments.lending.selectors import core_hours_given, lending_of
 from deployments.usage import charts
-from deployments.usage.rules import in_unit
 from node.firewall.selectors import standings
 from node.pages.requests import demand, invoke, refusals_told
+from node.pages.rules.columns import Course, day_label
+from node.pages.rules.formats import in_unit
 from node.selectors import host_node
 
 SHUTDOWN = "/dms/node/deployment/shutdown"
@@ -49,6 +53,7 @@ def lending(request: HttpRequest) -> HttpResponse:
         "given_to": [
             (name, in_unit(by_site[name])) for name in sorted(by_site, key=lambda one: -by_site[one])
         ],
+        "earned": _earned(request),
         "chart": _chart(by_day) if by_site else None,
     }
     return render(request, "deployments/lending.html", context)
@@ -64,8 +69,16 @@ def _act(request: HttpRequest) -> None:
             messages.success(request, "Your machines take work from other sites again.")
 
 
-def _chart(by_day: Mapping[date, float]) -> charts.Course:
-    labels = [charts.day_label(day) for day in by_day]
+def _earned(request: HttpRequest) -> list[str]:
+    """Return what other sites owe for this month, in each currency."""
+    now, found = timezone.now(), Sum()
+    for account in accounts(identity_of(request), month_of(second(now)), now):
+        found.add(0, account.given.exact)
+    return [in_words(one) for one in found.exact]
+
+
+def _chart(by_day: Mapping[date, float]) -> Course:
+    labels = [day_label(day) for day in by_day]
     series = [("other sites", list(by_day.values()))]
     return charts.columns(charts.RESOURCES["cores"], series, labels, each="day")
 

@@ -114,6 +114,15 @@ VERBS: dict[str, tuple[str, str]] = {
         "dmsweb.cli.node.lending:lending",
         "Show what runs here for other sites; pause or resume that.",
     ),
+    "statement": (
+        "dmsweb.cli.cost.statement:statement",
+        "Show what sites owe each other; sign, pay and verify that.",
+    ),
+    "contract": (
+        "dmsweb.cli.cost.contract:contract",
+        "Propose, accept, list or end contracts with other sites.",
+    ),
+    "budget": ("dmsweb.cli.cost.budget:budget", "Show or limit what people and teams spend on other sites."),
     "get": ("dmsweb.cli.deployment.lists:get", "List deployments, allocations, nodes, bids or events."),
     "ps": ("dmsweb.cli.deployment.services:ps", "List what runs, or the services of a deployment."),
     "ls": ("dmsweb.cli.deployment.overview:ls", "List the newest deployments, also ended ones."),
@@ -242,7 +251,7 @@ SECTIONS = {
     "Keep": "volume image images pull secret registry template",
     "This machine": "onboard offboard drain resources hardware benchmark capability preferences allow firewall "
     "worker logger",
-    "Other sites": "invite join peers lending own-machines accept-site",
+    "Other sites": "invite join peers lending own-machines accept-site statement contract budget",
     "People and rights": "login logout user role team cap key audit",
     "Build on it": "behaviors actor test bench testbed",
 }

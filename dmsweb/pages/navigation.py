@@ -66,6 +66,16 @@ SECTIONS: Final = {
             ),
         ),
         Page("Lending", "lending", "heart-handshake", "/dms/node/onboarding/lending/status"),
+        Page(
+            "Costs",
+            "costs",
+            "coins",
+            "/dms/node/cost/list",
+            below=(
+                Page("Contracts", "contracts", needs="/dms/tokenomics/contract/list"),
+                Page("Budgets", "budgets", needs="/dms/node/cost/budget/list"),
+            ),
+        ),
         Page("Usage", "usage", "chart-line", "/dms/node/usage/list", "u"),
     ),
     "Site": (

@@ -70,11 +70,11 @@ class Session:
         """Invoke the behavior `path` and return its response. Raises Refusal."""
         return self.client.call(path, payload or {}, timeout_s=timeout_s)
 
-    def whole(self, path: str, member: str, **payload: Any) -> dict[str, Any]:
+    def whole(self, path: str, member: str, *, at_once: int = 1000, **payload: Any) -> dict[str, Any]:
         """Return the response of a behavior that answers in pages; its `member` holds the items of all pages."""
-        answer = self.call(path, {**payload, "Limit": 1000})
+        answer = self.call(path, {**payload, "Limit": at_once})
         while len(answer[member]) < answer["Total"]:
-            more = self.call(path, {**payload, "Limit": 1000, "Offset": len(answer[member])})[member]
+            more = self.call(path, {**payload, "Limit": at_once, "Offset": len(answer[member])})[member]
             if not more:
                 break
             answer[member] += more

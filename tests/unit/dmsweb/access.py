@@ -110,6 +110,13 @@ D: /dms/node/vm/image/add /dms/node/vm/image/delete
 V: /dms/node/vm/image/list /dms/node/vm/list
 V: /dms/node/graph /dms/node/resources/onboarded /dms/organisation/member /dms/organisation/remove /dms/team/list
 V: /dms/team/member /dms/team/new /dms/team/remove /dms/token/list /dms/token/new /dms/token/revoke
+V: /dms/node/cost/list /dms/node/cost/budget/list
+V: /dms/tokenomics/contract/list /dms/tokenomics/contract/state /dms/tokenomics/contract/info
+OP: /dms/node/cost/budget/set /dms/node/cost/statement/list /dms/node/cost/statement/info
+OP: /dms/node/cost/statement/close
+A: /dms/node/cost/names /dms/node/cost/statement/paid /dms/node/cost/statement/confirm
+A: /dms/tokenomics/contract/create /dms/tokenomics/contract/approve_local /dms/tokenomics/contract/terminate
+A: /dms/deployment/contract /dms/deployment/statement
 V: /dms/node/usage/list /dms/node/queue/list
 V: /dms/node/image/list /dms/node/volume/info /dms/node/volume/list /public/hello /public/status
 OP: /dms/node/bids/list /dms/node/bids/requests
@@ -160,6 +167,10 @@ V: POST:deployments/new/summary/
 TEAM_V: deployments/arrays/<array:array>/
 TEAM_D: deployments/arrays/<array:array>/results/ POST:deployments/arrays/<array:array>/cancel/
 TEAM_D: POST:deployments/arrays/<array:array>/retry/ POST:deployments/arrays/<array:array>/delete/
+V: costs/ costs/budgets/ costs/contracts/ costs/contracts/<slug:contract>/
+OP: POST:costs/ POST:costs/budgets/ costs/statements/<slug:statement>/
+A: POST:costs/statements/<slug:statement>/ costs/contracts/new/ POST:costs/contracts/new/
+A: POST:costs/contracts/<slug:contract>/
 V: queue/ usage/ POST:usage/stop/
 V: images/ volumes/ volumes/<int:pk>/ api/v1/images/ api/v1/images/(?P<pk>[/.]+)/
 V: api/v1/transfers/ api/v1/transfers/(?P<pk>[/.]+)/

@@ -21,6 +21,7 @@ from capabilities.models import Identity, Token
 from capabilities.rules.numbers import NUMBERS
 from capabilities.services import grant
 from deployments.browse import answers
+from deployments.cost.views import tables
 from deployments.models import Array, ExecSession, WebAddress
 from deployments.open.visits import address_of, visit_ask, visit_enter
 from deployments.outside import OUTSIDE
@@ -60,16 +61,17 @@ SERVED_BY = {
     "volume file": "deployments/browse/answers.py",
     "results": "deployments/files/views.py",
     "array results": "deployments/pages/arrays/results.py",
+    "costs": "deployments/cost/views/tables.py",
     "upload": "dmsweb/api/uploads.py",
     "service stream": "dmsweb/proxy/front.py",
     "service socket": "dmsweb/proxy/front.py",
 }
 OF_SITES = {"ws/site/exec/<str:ticket>/", "ws/site/port/"}
 ALL = set(SERVED_BY)
-BY_LOGIN = {"service stream", "service socket", "array results"}
+BY_LOGIN = {"service stream", "service socket", "array results", "costs"}
 # An array has a team, and no shares.
 OF_THE_TEAM = {"array results"}
-OF_THE_SHARE = ALL - {"live page", "upload"} - OF_THE_TEAM
+OF_THE_SHARE = ALL - {"live page", "upload", "costs"} - OF_THE_TEAM
 TO_USE = OF_THE_SHARE - {"log socket", "followed log", "long log"}
 Way = tuple[Any, ...]
 
@@ -112,6 +114,7 @@ class Site(Things):
             "volume file": ("http", f"{volume}/files/content/?path=/a", own),
             "results": ("http", f"{api}/results/", own),
             "array results": ("http", f"/deployments/arrays/{self.array.pk}/results/", login),
+            "costs": ("http", "/costs/?as=csv", login),
             "upload": ("http", uploads.PATH, own | {"content-type": uploads.KIND.decode()}, "POST"),
             "service stream": ("http", "/", self._visit(HTTP_PORT)),
             "service socket": ("websocket", "/", self._visit(SOCKET_PORT)),
@@ -152,6 +155,12 @@ async def played(monkeypatch: pytest.MonkeyPatch, tmp_path: Any) -> AsyncIterato
                 layer.group_send(group, {"type": "live.changed", "group": group}), loop
             )
 
+    async def endless(file: Any) -> AsyncIterator[str]:
+        with file:
+            yield "month"
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr(tables, "chunks", endless)
     monkeypatch.setattr(live, "_publisher", lambda: SimpleNamespace(announce=announce))
     monkeypatch.setattr(front, "GATE", gate.Gate())
     monkeypatch.setattr(watch, "SHORT_S", 0.0)

@@ -1,0 +1,1 @@
+"""The verbs about costs: statements, contracts and budgets."""

@@ -1,0 +1,187 @@
+"""`contract`: proposes, accepts, lists and ends contracts with other sites."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import IO, Any, Final, TypeVar, get_args
+
+import click
+from click.core import ParameterSource
+
+from capabilities.rules import gojson
+from capabilities.rules.times import point
+from deployments.cost.rules.asking import Asked
+from deployments.cost.rules.contract import short
+from deployments.cost.rules.terms import FEE_PATTERN, NS, RESOURCE_FEES, Model, PaymentPeriod, TimeUnit
+from dmsweb.cli.common.options import Seconds
+from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.session import Session, verb, verbs
+from node.pages.rules.formats import span
+
+CONTRACT: Final = "/dms/tokenomics/contract"
+FILE_MAX_BYTES: Final = 1 << 20
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+contract = verbs("contract", help="Propose, accept, list or end contracts with other sites.")
+named = click.argument("key", metavar="ID")
+
+
+def _fee_option(name: str, text: str) -> Callable[[Command], Command]:
+    def checked(_context: click.Context, _option: click.Parameter, amount: str) -> str:
+        if amount and not re.fullmatch(FEE_PATTERN, amount):
+            raise click.BadParameter("write a number with a point and at most 8 decimals, such as 0.05")
+        return amount
+
+    return click.option(name, default="", metavar="AMOUNT", callback=checked, help=text)
+
+
+def _state(one: Mapping[str, Any]) -> str:
+    state = str(one["current_state"])
+    if state == "PROPOSED":
+        return f"{state}, waits for {'you' if one['awaits_us'] else one['site']}"
+    return (
+        f"{state}, under notice"
+        if "termination_started" in one and state in ("ACCEPTED", "ACTIVE")
+        else state
+    )
+
+
+def _show(session: Session, one: Mapping[str, Any]) -> None:
+    def people(out: Output) -> None:
+        option, time = one["termination_option"], one["duration"]
+        facts = {
+            "contract": one["contract_did"],
+            "state": _state(one),
+            "provider": "this site" if one["role"] == "provider" else one["site"],
+            "requestor": "this site" if one["role"] == "requestor" else one["site"],
+            "price": one["price"],
+            "at most": one["resources"],
+            "time": f"{moment(time['start_date'])} to {moment(one['ends_at'])}",
+            "notice": span(option["notice_period"] / NS) if option["allowed"] else "nobody can end it early",
+            "terms": one["contract_terms"],
+            "not sent": one["trouble"],
+        }
+        for name, text in facts.items():
+            if text:
+                # The other site has written the terms, so no line of them may pass for another fact.
+                out.line(f"{name + ':':11}" + f"\n{'':11}".join(text.splitlines()))
+
+    session.show(one, people)
+
+
+@verb("new", help="Sign a contract and propose it to another site.", group=contract)
+@click.option("--provider", metavar="SITE", help="That site runs the work, and this one pays.")
+@click.option("--requestor", metavar="SITE", help="This site runs the work, and that one pays.")
+@click.option(
+    "--model",
+    type=click.Choice([one.value for one in Model]),
+    metavar="MODEL",
+    help=f"One of {', '.join(Model)}.",
+)
+@click.option("--currency", help="Such as EUR.")
+@_fee_option("--fee", "The fee or the rent, such as 0.50.")
+@_fee_option("--core-fee", "By resources: the fee for a core.")
+@_fee_option("--memory-fee", "By resources: the fee for a GiB of memory.")
+@_fee_option("--disk-fee", "By resources: the fee for a GiB of disk.")
+@_fee_option("--gpu-fee", "By resources: the fee for a GPU.")
+@click.option(
+    "--per", type=click.Choice(get_args(TimeUnit)), help="The time that a fee is for; default: hour."
+)
+@click.option(
+    "--period", type=click.Choice(get_args(PaymentPeriod)), help="A payment is due so often; default: month."
+)
+@click.option("--periods", type=click.IntRange(1), help="A payment is due after so many periods; default: 1.")
+@click.option("--cores", default="", help="The most cores at once.")
+@click.option("--memory", default="", metavar="SIZE", help="The most memory at once, such as 64GiB.")
+@click.option("--disk", default="", metavar="SIZE", help="The most disk at once.")
+@click.option("--gpus", type=click.IntRange(0), help="The most GPUs at once.")
+@click.option("--start", metavar="TIME", help="A time, or a span from now; default: when both have signed.")
+@click.option("--end", metavar="TIME", help="A time such as 2027-01-01, or a span from now such as 90d.")
+@click.option(
+    "--notice", type=Seconds(0), default="7d", show_default=True, help="It goes on so long after a notice."
+)
+@click.option("--no-notice", is_flag=True, help="Nobody can end it early.")
+@click.option(
+    "--terms", default="", metavar="TEXT", help="Further terms, which both sign and nothing enforces."
+)
+@click.option("--file", type=click.File("rb"), help="Take all terms from this JSON, in the original's form.")
+def new(session: Session, file: IO[bytes] | None, **given: Any) -> None:
+    """Invoke /dms/tokenomics/contract/create."""
+    if file is None:
+        try:
+            request = _asked(given).request()
+        except ValueError as fault:
+            raise click.UsageError(str(fault)) from None
+    elif any(
+        click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+        for name in given
+    ):
+        raise click.UsageError("--file has all terms, so it takes no other options")
+    elif not isinstance(
+        request := gojson.loads(file.read(FILE_MAX_BYTES + 1), max_bytes=FILE_MAX_BYTES), dict
+    ):
+        raise click.UsageError(f"{file.name} must hold a JSON object")
+    _show(session, session.call(f"{CONTRACT}/create", request))
+
+
+def _asked(given: Mapping[str, Any]) -> Asked:
+    if bool(given["provider"]) == bool(given["requestor"]):
+        raise click.UsageError("name the other site with either --provider or --requestor")
+    needed = ("model", "currency", "end", *(() if given["model"] == Model.RESOURCES else ("fee",)))
+    if missing := [f"--{name}" for name in needed if not given[name]]:
+        raise click.UsageError(f"a contract needs {' and '.join(missing)}")
+    now, fees = datetime.now(UTC), (given[f"{name}_fee"] for name in ("core", "memory", "disk", "gpu"))
+    return Asked(
+        site=given["provider"] or given["requestor"],
+        provides=bool(given["requestor"]),
+        model=Model(given["model"]),
+        resource_fees=dict(zip(RESOURCE_FEES, fees, strict=True)),
+        unit=given["per"] or "",
+        period=given["period"] or "",
+        start=given["start"] and point("--start", given["start"], now, ahead=True),
+        end=point("--end", given["end"], now, ahead=True),
+        notice_s=None if given["no_notice"] else given["notice"],
+        text=given["terms"],
+        **{name: given[name] for name in ("currency", "fee", "periods", "cores", "memory", "disk", "gpus")},
+    )
+
+
+@verb("list", help="List the contracts, the newest first.", group=contract)
+def listing(session: Session) -> None:
+    """Invoke /dms/tokenomics/contract/list."""
+    answer = session.whole(f"{CONTRACT}/list", "contracts")
+    rows = [
+        [
+            short(one["contract_did"]),
+            f"{'for' if one['role'] == 'provider' else 'on'} {one['site']}",
+            _state(one),
+            moment(one["ends_at"]),
+            one["price"],
+        ]
+        for one in answer["contracts"]
+    ]
+    headers = ["id", "work", "state", "ends", "price"]
+    session.show(answer, lambda out: out.table(table(headers, rows)) if rows else out.line("no contracts"))
+
+
+@verb("show", help="Show a contract, with the DID by which an ensemble names it.", group=contract)
+@named
+def show(session: Session, key: str) -> None:
+    """Invoke /dms/tokenomics/contract/state."""
+    _show(session, session.call(f"{CONTRACT}/state", {"contract_did": key}))
+
+
+@verb("accept", help="Sign a contract that another site has proposed.", group=contract)
+@named
+def accept(session: Session, key: str) -> None:
+    """Invoke /dms/tokenomics/contract/approve_local."""
+    _show(session, session.call(f"{CONTRACT}/approve_local", {"contract_did": key}))
+
+
+@verb("terminate", help="Give notice of a contract, or withdraw or decline a proposal.", group=contract)
+@named
+def terminate(session: Session, key: str) -> None:
+    """Invoke /dms/tokenomics/contract/terminate."""
+    _show(session, session.call(f"{CONTRACT}/terminate", {"contract_did": key}))

@@ -1,0 +1,251 @@
+"""`statement`: shows what sites owe each other, and signs, pays and verifies statements."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from typing import IO, Any, Final
+
+import click
+from pydantic import ValidationError
+
+from capabilities.rules import gojson
+from capabilities.rules.product import DMS
+from capabilities.rules.refusal import Refusal
+from deployments.cost.rules.amounts import hours_in_words
+from deployments.cost.rules.lines import (
+    REST,
+    LinesBy,
+    balance_words,
+    details_of,
+    money_words,
+    month_rows,
+    reading_words,
+    statement_rows,
+    title_of,
+)
+from deployments.cost.rules.papers import Deed
+from deployments.cost.rules.statement import SignedStatement
+from dmsweb.cli.common.output import Output, moment, table
+from dmsweb.cli.common.session import Session, verb, verbs
+from node.pages.rules.spreadsheets import comma_separated
+from node.pages.rules.states import STATES
+
+COST: Final = "/dms/node/cost"
+STATEMENT: Final = f"{COST}/statement"
+FILE_MAX_BYTES: Final = 8 << 20
+
+statement = verbs(
+    "statement", help="Show what this site and others owe each other; sign, pay and verify statements."
+)
+site_option = click.option("--site", default="", metavar="NAME", help="Only those with this other site.")
+csv_option = click.option("--csv", "as_csv", is_flag=True, help="Print the lines for a spreadsheet.")
+
+
+def _figures(figures: Mapping[str, Any]) -> str:
+    time = hours_in_words(figures["Seconds"]) if figures["Seconds"] else ""
+    return ", ".join(filter(None, (money_words(figures["Amounts"]), time))) or "-"
+
+
+def _state(name: str) -> str:
+    return STATES[name].word.lower()
+
+
+@verb(
+    "month",
+    help="Show the hours and the money of a month, such as 2026-03, by default of this one. "
+    "Who is no operator sees their own spending and that of their teams.",
+    group=statement,
+)
+@click.argument("month", default="")
+@site_option
+@click.option(
+    "--by",
+    type=click.Choice([one.value for one in LinesBy]),
+    default=LinesBy.PERSON.value,
+    show_default=True,
+    help="Show a line for each of these.",
+)
+@csv_option
+def month_(session: Session, month: str, site: str, by: str, as_csv: bool) -> None:
+    """Invoke /dms/node/cost/list."""
+    answer = session.whole(f"{COST}/list", "Lines", at_once=10_000, Month=month, Site=site, By=by)
+
+    def people(out: Output) -> None:
+        if as_csv:
+            click.echo(comma_separated(month_rows(answer["Month"], LinesBy(by), answer["Lines"])), nl=False)
+            return
+        if not answer["Sites"]:
+            out.line(f"no costs with other sites in {answer['Month']}")
+            return
+        sites = [
+            [
+                one["Name"],
+                _figures(one["Given"]),
+                _figures(one["Taken"]),
+                balance_words(one["Balance"]) or "even",
+            ]
+            for one in answer["Sites"]
+        ]
+        out.table(table([answer["Month"], "given", "taken", "balance"], sites))
+        out.line()
+        lines = [
+            [
+                one["Name"] or REST[LinesBy(by)],
+                f"{'given to' if one['Given'] else 'taken from'} {one['Site']}",
+                _figures(one),
+            ]
+            for one in answer["Lines"]
+        ]
+        out.table(table([by, "where", "by this site's meter"], lines))
+
+    session.show(answer, people)
+
+
+@verb("list", help="List the statements with other sites, the newest first.", group=statement)
+@site_option
+def listing(session: Session, site: str) -> None:
+    """Invoke /dms/node/cost/statement/list."""
+    answer = session.whole(f"{STATEMENT}/list", "Statements", Site=site)
+    rows = [
+        [
+            one["ID"][:8],
+            f"{one['Site']} pays" if one["Given"] else f"you pay {one['Site']}",
+            moment(one["Start"]),
+            moment(one["End"]),
+            _figures(one["Due"]),
+            _state(one["State"]) + (f"; {one['Differences']} differing" if one["Differences"] else ""),
+        ]
+        for one in answer["Statements"]
+    ]
+    headers = ["id", "who", "from", "until", "due", "state"]
+    session.show(answer, lambda out: out.table(table(headers, rows)) if rows else out.line("no statements"))
+
+
+@verb("show", help="Show a statement with its lines.", group=statement)
+@click.argument("key", metavar="ID")
+@click.option("--signed", is_flag=True, help="Print the signed file, which `verify` checks.")
+@csv_option
+def show(session: Session, key: str, signed: bool, as_csv: bool) -> None:
+    """Invoke /dms/node/cost/statement/info."""
+    answer = session.call(f"{STATEMENT}/info", {"ID": key})
+    paper = SignedStatement.model_validate(answer["Document"]) if "Document" in answer else None
+    if paper is None or not paper.complete:
+        waits = f"the statement is not signed by both sites yet: {answer['Trouble'] or 'they compare their meters'}"
+        if signed or as_csv:
+            raise Refusal("statement_unsigned", waits, status=409, hint="try again in a minute")
+        session.show(answer, lambda out: out.line(waits))
+    elif signed:
+        click.echo(json.dumps(paper.wire(), indent=1))
+    elif as_csv:
+        click.echo(comma_separated(statement_rows(paper.statement)), nl=False)
+    else:
+        session.show(answer, lambda out: _tell(out, paper))
+
+
+def _tell(out: Output, paper: SignedStatement) -> None:
+    body = paper.statement
+    out.line(f"statement {paper.id}, {body.start:%Y-%m-%d %H:%M:%S} to {body.end:%Y-%m-%d %H:%M:%S} UTC")
+    # A site chooses its name freely, so only the DID tells who has signed.
+    out.line(f"provider:  {body.provider} {body.provider_name!r}")
+    out.line(f"requestor: {body.requestor} {body.requestor_name!r}")
+    out.line(
+        f"due: {money_words(one.wire() for one in body.totals or ()) or 'nothing'}; {_state(paper.standing)}"
+    )
+    if paid := paper.act(Deed.PAY):
+        out.line(f"reference, which nobody has checked: {paid.reference!r}")
+    rows = [
+        [
+            title_of(one),
+            details_of(one),
+            reading_words(one, one.settled),
+            f"provider: {reading_words(one, one.provider, exact=True)}; "
+            f"requestor: {reading_words(one, one.requestor, exact=True)}"
+            if one.differs
+            else "",
+        ]
+        for one in body.lines
+    ]
+    if rows:
+        out.line()
+        out.table(table(["for", "", "due", "difference" * any(row[3] for row in rows)], rows))
+
+
+@verb(
+    "verify",
+    help="Check the signatures and the sums in the file of a statement; needs no site.",
+    group=statement,
+)
+@click.argument("file", type=click.File("rb"))
+def verify(session: Session, file: IO[bytes]) -> None:
+    """Check a file that `show --signed` or the page has given."""
+    try:
+        paper = SignedStatement.model_validate(
+            gojson.loads(file.read(FILE_MAX_BYTES + 1), max_bytes=FILE_MAX_BYTES)
+        )
+    except (ValidationError, gojson.JsonFault) as fault:
+        why = fault.detail if isinstance(fault, gojson.JsonFault) else _first(fault)
+        hint = f"{DMS} statement show ID --signed prints one"
+        raise Refusal("invalid_statement", f"{file.name} is no statement: {why}", hint=hint) from None
+    paper.verify()
+    if not paper.complete:
+        raise Refusal("statement_unsigned", f"only {min(paper.signers)} has signed the statement")
+
+    def people(out: Output) -> None:
+        out.line("both sites have signed this, and its totals follow from its lines")
+        _tell(out, paper)
+
+    session.show({"Valid": True, "ID": paper.id, "State": paper.standing, "Document": paper.wire()}, people)
+
+
+def _first(fault: ValidationError) -> str:
+    first = fault.errors()[0]
+    return f"{'.'.join(map(str, first['loc'])) or 'the file'}: {first['msg']}"[:300]
+
+
+def _done(session: Session, answer: Mapping[str, Any], text: str) -> None:
+    session.show(answer, lambda out: out.line(f"statement {answer['ID'][:8]} {text}"))
+
+
+@verb("close", help="Draw up the statement for a site now, and not at the end of the month.", group=statement)
+@click.argument("site")
+def close(session: Session, site: str) -> None:
+    """Invoke /dms/node/cost/statement/close."""
+    answer = session.call(f"{STATEMENT}/close", {"Site": site})
+    _done(session, answer, f"is being signed; {DMS} statement show {answer['ID'][:8]} shows it")
+
+
+@verb(
+    "paid",
+    help="Mark a statement as paid. The reference is kept as text, and nobody checks it.",
+    group=statement,
+)
+@click.argument("key", metavar="ID")
+@click.argument("reference")
+def paid(session: Session, key: str, reference: str) -> None:
+    """Invoke /dms/node/cost/statement/paid."""
+    answer = session.call(f"{STATEMENT}/paid", {"ID": key, "Reference": reference})
+    _done(
+        session,
+        answer,
+        "is paid" if answer["State"] == "paid" else f"is marked as paid; {answer['Site']} confirms that",
+    )
+
+
+@verb("confirm", help="Confirm that a statement is paid, as the other site says.", group=statement)
+@click.argument("key", metavar="ID")
+def confirm(session: Session, key: str) -> None:
+    """Invoke /dms/node/cost/statement/confirm."""
+    _done(session, session.call(f"{STATEMENT}/confirm", {"ID": key}), "is paid")
+
+
+@verb(
+    "names", help="Choose whether a site is told the names of the people whose work it runs.", group=statement
+)
+@click.argument("site")
+@click.argument("choice", type=click.Choice(["tell", "keep"]))
+def names(session: Session, site: str, choice: str) -> None:
+    """Invoke /dms/node/cost/names."""
+    answer = session.call(f"{COST}/names", {"Site": site, "Tell": choice == "tell"})
+    told = "is told" if choice == "tell" else "is not told"
+    session.show(answer, lambda out: out.line(f"{site} {told} whose work starts there from now on"))

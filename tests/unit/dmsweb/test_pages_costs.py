@@ -1,0 +1,246 @@
+"""The pages and commands about costs show each person what they may see, and keep their text as text."""
+
+from __future__ import annotations
+
+import csv
+import io
+import tracemalloc
+from datetime import timedelta
+
+import pytest
+import time_machine
+from asgiref.sync import async_to_sync
+from django.db import connection
+from django.test.utils import CaptureQueriesContext
+from django.utils import timezone
+
+from deployments.cost.rules.papers import Deed
+from deployments.cost.rules.terms import Model
+from deployments.models import Budget, Charge, Contract, Statement
+from dmsweb.cli.common.session import Session
+from dmsweb.cli.cost.budget import budget
+from dmsweb.cli.cost.contract import contract
+from dmsweb.cli.cost.statement import statement
+from node.actors.invocation import invoke
+from node.models import Notice, Peer
+from tests.unit.deployments.cost.books import HOUR, Partner, charged
+
+pytestmark = pytest.mark.django_db
+ODD = '=cmd|"<b>x</b>'
+FORM = {
+    "role": "requestor",
+    "currency": "eur",
+    "fee": "2",
+    "core_fee": "0.1",
+    "unit": "hour",
+    "period": "month",
+}
+
+
+@pytest.fixture
+def lab(people):
+    """Bob has spent 3 EUR there and Alice 5 USD, and the site has spent 10 EUR here."""
+    noon = timezone.now().replace(hour=12)
+    with time_machine.travel(noon):
+        found, begin = Partner(people.node), noon - timedelta(hours=11)
+        bob, alice = (
+            {"given": False, "owner": people.identity(name), "person": name, "person_name": name}
+            for name in ("bob", "alice")
+        )
+        Charge.objects.bulk_create(
+            [
+                charged(found.did, begin, 3 * HOUR, name=ODD, **bob),
+                charged(found.did, begin, 5 * HOUR, name="of-alice", currency="USD", **alice),
+                charged(found.did, begin, 10 * HOUR, name="guest", person="0123456789abcdef"),
+            ]
+        )
+        yield found
+
+
+@pytest.fixture
+def dms(people, monkeypatch, capsys):
+    def call(session, path, payload=None):
+        return invoke(
+            identity=people.identity("alice"), path=path, payload=payload or {}, source="cli"
+        ).wire()
+
+    def run(group, *args):
+        group.main(list(args), standalone_mode=False)
+        return capsys.readouterr().out
+
+    monkeypatch.setattr(Session, "call", call)
+    return run
+
+
+def saved(response):
+    async def read():
+        return b"".join([chunk async for chunk in response]).decode()
+
+    return async_to_sync(read)()
+
+
+def signed(people, lab):
+    people.client("alice").post("/costs/", {"site": lab.did})
+    return lab.signs(lab.claim(), guest=(9 * HOUR, "9"))
+
+
+def test_an_operator_sees_both_directions_and_a_balance_for_each_currency(people, lab):
+    page = people.client("alice").get("/costs/")
+    assert "They owe 7.00 EUR, you owe 5.00 USD" in page.text
+    assert "person 012345" in page.text
+    assert list(page.context["charts"].values()) == [
+        "EUR given",
+        "Hours given",
+        "EUR taken",
+        "USD taken",
+        "Hours taken",
+    ]
+    assert "10.00 EUR" in people.client("alice").get("/lending/").context["earned"]
+
+
+@pytest.mark.parametrize("by", ["person", "team", "deployment", "machine"])
+def test_a_person_sees_only_their_own_spending(people, lab, by):
+    signed(people, lab)
+    browser = people.client("bob")
+    for more in ({}, {"site": lab.did}):
+        text = browser.get("/costs/", {"by": by, **more}).text
+        assert "3.00 EUR" in text
+        assert [one for one in ("USD", "of-alice", "guest", "10.00", "9.00", "<b>x") if one in text] == []
+    table = saved(browser.get("/costs/", {"by": by, "as": "csv"}))
+    assert [row["amount"] for row in csv.DictReader(io.StringIO(table))] == ["3.00000000"]
+
+
+def test_a_name_is_no_formula_in_a_spreadsheet_of_the_page_or_the_command(people, lab, dms):
+    table = saved(people.client("alice").get("/costs/", {"by": "deployment", "as": "csv"}))
+    assert {row["deployment"]: row["amount"] for row in csv.DictReader(io.StringIO(table))}[
+        f"'{ODD}"
+    ] == "3.00000000"
+    assert sorted(dms(statement, "month", "--by", "deployment", "--csv").splitlines()) == sorted(
+        table.splitlines()
+    )
+
+
+@pytest.mark.parametrize(
+    "query", [{"month": "soon"}, {"month": "2000-01"}, {"page": "9999999"}, {"site": "did:\0"}, {"by": "x"}]
+)
+def test_an_odd_address_shows_a_page(people, lab, query):
+    assert people.client("alice").get("/costs/", query).status_code == 200
+
+
+def test_a_statement_shows_its_difference_and_the_reference_as_text(people, lab, dms):
+    row = signed(people, lab)
+    lab.does(row, Deed.PAY, ODD)
+    browser, url = people.client("alice"), f"/costs/statements/{row.pk}/"
+    page = browser.get(url).text
+    assert "You counted 36,000 s · 10.00000000 EUR" in page and "They counted 32,400 s · 9 EUR" in page
+    assert "&lt;b&gt;x" in page and "verified" not in page
+    assert "provider: 36,000 s" in dms(statement, "show", row.pk[:6])
+    assert "lab pays" in dms(statement, "list")
+    assert list(Notice.objects.filter(to__name="alice").order_by("pk").values_list("title", flat=True))[
+        -1
+    ] == ("lab says that 9.00 EUR is paid: please confirm")
+    browser.post(url, {"confirm": "1"})
+    assert Statement.objects.get().standing == "paid"
+    assert browser.get(url, {"as": "json"}).json() == Statement.objects.get().document
+    assert saved(browser.get(url, {"as": "csv"})).splitlines()[1].endswith("32400,9")
+
+
+def test_only_an_administrator_lets_a_site_know_names(people, lab):
+    assert people.client("bob").post("/costs/", {"site": lab.did, "names": "1"}).status_code == 403
+    page = people.client("alice").post("/costs/", {"site": lab.did, "names": "1"}, follow=True)
+    assert ("Stop telling names" in page.text, Peer.objects.get().gets_names) == (True, True)
+
+
+def test_a_budget_is_set_on_the_page_and_seen_by_its_person(people, lab, dms):
+    browser = people.client("alice")
+    assert "such as 200 EUR" in browser.post("/costs/budgets/", {"holder": "bob", "amount": "5"}).text
+    browser.post("/costs/budgets/", {"holder": "bob", "amount": "4 eur"})
+    assert "75 %" in dms(budget, "set", "alice", "1", "USD")
+    for url in ("/costs/", "/costs/budgets/"):
+        text = people.client("bob").get(url).text
+        assert "3.00 EUR of 4.00 EUR · 75 %" in text and "USD" not in text
+    dms(budget, "remove", "bob")
+    assert Budget.objects.get().identity.name == "alice"
+
+
+@pytest.mark.parametrize("model", [one.value for one in Model])
+def test_the_form_and_the_command_propose_the_same_for_each_model(people, lab, dms, model):
+    last = (timezone.now() + timedelta(days=9)).date()
+    entered = FORM | {
+        "site": lab.did,
+        "model": model,
+        "end": last,
+        "notice": "2d",
+        "memory": "8GiB",
+        "text": ODD,
+    }
+    page = people.client("alice").post("/costs/contracts/new/", entered, follow=True)
+    assert "waits for lab" in page.text and "<b>x" not in page.text
+    fee = ("--core-fee", "0.1") if model == Model.RESOURCES else ("--fee", "2")
+    rest = ("--end", str(last + timedelta(days=1)), "--notice", "2d", "--memory", "8GiB", "--terms", ODD)
+    assert "PROPOSED" in dms(
+        contract, "new", "--provider", "lab", "--model", model, "--currency", "EUR", *fee, *rest
+    )
+    first, second = (
+        row.paper.terms.model_dump(exclude={"nonce": True, "proposed_at": True, "duration": {"start_date"}})
+        for row in Contract.objects.all()
+    )
+    assert first == second
+
+
+def test_the_form_puts_each_fault_at_its_field(people, lab):
+    entered = FORM | {
+        "site": lab.did,
+        "model": "periodic",
+        "fee": "0,5",
+        "end": "9999-01-01",
+        "notice": "x",
+        "disk": "big",
+    }
+    assert set(people.client("alice").post("/costs/contracts/new/", entered).context["form"].errors) == {
+        "fee",
+        "end",
+        "notice",
+        "disk",
+    }
+    past = FORM | {"site": lab.did, "model": "periodic", "end": "2020-01-01"}
+    assert set(people.client("alice").post("/costs/contracts/new/", past).context["form"].errors) == {"end"}
+
+
+def test_a_deployer_sees_only_the_signed_contracts_under_which_they_could_deploy(people, lab):
+    usable, given = lab.contract(provides=True), lab.contract()
+    lab.sends(lab.proposal(provides=True))
+    assert [
+        one["it"].contract_did for one in people.client("bob").get("/costs/contracts/").context["rows"]
+    ] == [usable.did]
+    found = [
+        people.client("bob").get(f"/costs/contracts/{one.did[13:]}/").status_code for one in (usable, given)
+    ]
+    assert found == [200, 404]
+
+
+@pytest.mark.timeout(600)
+def test_a_month_of_100_000_allocations_needs_the_queries_of_100_and_little_memory(people, lab):
+    browser, found = people.client("alice"), {}
+    begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
+    for count in (100, 100_000):
+        Peer.objects.all().delete()
+        site = Partner(people.node)
+        rows = (
+            charged(site.did, begin + timedelta(seconds=n), 36, name=f"sweep-{n}", person=f"{n % 7:016}")
+            for n in range(count)
+        )
+        Charge.objects.bulk_create(rows, batch_size=5_000)
+        asked = {"month": f"{begin:%Y-%m}", "site": site.did, "by": "deployment"}
+        browser.get("/costs/")
+        tracemalloc.start()
+        with CaptureQueriesContext(connection) as queries:
+            row = site.signs(site.claim())
+            page, table = browser.get("/costs/", asked), browser.get("/costs/", asked | {"as": "csv"})
+        found[count] = len(queries), tracemalloc.get_traced_memory()[1]
+        tracemalloc.stop()
+        assert row.totals[0]["amount"] == f"{count // 100}.00"
+        assert page.context["page"].paginator.count == saved(table).count("sweep-") == count
+    assert (row.paper.statement.grouping, len(row.paper.statement.lines)) == ("person", 7)
+    assert found[100_000][0] == found[100][0]
+    assert found[100_000][1] < 5 << 20, found
