@@ -149,7 +149,8 @@ def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too
         assert came_back.wait(PATIENCE_S)
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], what="one way")
         wait_for(partial(straight, here, there), what="gossip over the new way")
-        wait_for(partial(gossiping, here, there), what="gossip in both directions")
+        # Gossipsub keeps a peer out of its mesh for 60 s after a prune.
+        wait_for(partial(gossiping, here, there), what="gossip in both directions", timeout_s=90)
 
 
 @pytest.fixture
