@@ -46,6 +46,7 @@ NUMBERS = {
 }
 # What the constraints of some tables accept.
 GIVEN = {
+    "deployments.Budget.team": (None, None, None),
     "deployments.OwnMachinesRule.team": (None, None, None),
     "deployments.QueueGroup.weight": (0.5, 1.0, 1e300),
     "deployments.QueueGroup.team": (None, None, None),
