@@ -140,4 +140,5 @@ def _on_trial(facts: Facts, one: Instance, now: datetime) -> str:
         facts, one, now, policy.delay_s
     ):
         return "the end of the delay after {}"
-    return "" if turns.passed(facts, one, now, policy.monitor_s) else "the end of the monitoring of {}"
+    monitored = turns.passed(facts, one, now, turns.monitored_s(facts, one))
+    return "" if monitored else "the end of the monitoring of {}"

@@ -147,8 +147,16 @@ def passed(facts: Facts, one: Instance, now: datetime, for_s: float = 0.0) -> bo
     return (one.up and long_enough) or tolerated(facts, one)
 
 
+def monitored_s(facts: Facts, one: Instance) -> float:
+    """Return how long an instance has to stay up before its update ends.
+
+    Release 0.1 reports only that a service runs, which is also true for a moment of one that ends at once.
+    """
+    return max(facts.policy(one.name).monitor_s, NUMBERS.allocation_up_again_s if facts.whole(one) else 0.0)
+
+
 def through(facts: Facts, now: datetime) -> bool:
     """Say whether all that is not held back has been replaced, and works."""
     if facts.missing or any(one.new or one.beside for one in facts.instances if not one.retired):
         return False
-    return all(passed(facts, one, now, facts.policy(one.name).monitor_s) for one in facts.on_trial)
+    return all(passed(facts, one, now, monitored_s(facts, one)) for one in facts.on_trial)

@@ -119,6 +119,19 @@ def test_the_plan_foresees_that_a_whole_part_is_prepared_with_its_commit() -> No
     assert actions(reconcile(given, NOW).expected) == ["stop the former version"]
 
 
+def test_an_update_of_a_whole_part_does_not_end_with_the_first_report_of_a_start() -> None:
+    update = Update(
+        number=2, previous=1, other=facts("mail:1").version, round=0, patience_s=600, changed_at=NOW
+    )
+
+    def after(up_s: int) -> list[str]:
+        one = running("mail", "2", machine=THERE, up_at=NOW - timedelta(seconds=up_s))
+        parts = {PART.site: replace(PART, whole=True)}
+        return actions(facts("mail:2", one, parts=parts, status=Status.UPDATING, update=update))
+
+    assert (after(0), after(10)) == ([], ["end the update"])
+
+
 def test_a_launch_that_has_stood_by_does_not_go_back_to_committing() -> None:
     given = facts("mail:2", new("mail", machine=THERE, prepared=True, current=True), **LAUNCH)
     assert actions(given) == ["switch over to post.mail"]
