@@ -20,7 +20,7 @@ from capabilities.models import Identity
 from capabilities.people.services import team_ids
 from capabilities.services import bound_to, sees_all
 from deployments.cost.rules.amounts import ONCE, ChargeKind, Sum, amount_of, balance
-from deployments.cost.rules.lines import LinesBy
+from deployments.cost.rules.lines import LinesBy, money_in
 from deployments.cost.rules.spans import Span, days_of, second
 from deployments.cost.rules.statement import SIGNED, Counted, Key
 from deployments.models import Charge, Statement
@@ -132,8 +132,7 @@ def accounts(viewer: Identity, month: Span, now: datetime, site: str = "") -> li
         account = found.setdefault(row.site, Account(row.site))
         account.statements.append(row)
         if row.standing in SIGNED:
-            due = (Money(Decimal(one["amount"]), one["currency"]) for one in row.totals)
-            (account.given if row.given else account.taken).add(row.seconds, due)
+            (account.given if row.given else account.taken).add(row.seconds, money_in(row.totals))
             signed_until[row.site, row.given] = row.end
     later = (When(site=did, given=given, then=end) for (did, given), end in signed_until.items())
     period = so_far(month, now)

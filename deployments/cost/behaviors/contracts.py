@@ -90,7 +90,7 @@ def contract_create(call: Call, request: ContractRequest) -> ContractInfo:
 
 @behavior(LIST, request=ContractListRequest, response=ContractList)
 def contract_list(call: Call, request: ContractListRequest) -> ContractList:
-    """List the contracts of this site. Who is no operator sees the signed ones under which they could deploy."""
+    """List the contracts of this site. An operator sees all, and others those under which they could deploy."""
     rows, names = contracts.contracts_visible_to(call.invoker), Names()
     rows = rows.filter(given=request.role == "provider") if request.role else rows
     listed = rows[request.offset : request.offset + request.limit]

@@ -21,6 +21,7 @@ from deployments.cost.messages import (
     NamesRequest,
     SiteCosts,
 )
+from deployments.cost.rules.lines import person_words
 from deployments.cost.rules.spans import month_name, month_named
 from deployments.cost.services import budgets
 from deployments.cost.services.sites import Names, did_named, peer_named
@@ -68,7 +69,7 @@ def line_of(share: selectors.Share, names: Names) -> CostLine:
         site=names.name(share.site),
         given=share.given,
         id=share.id,
-        name=share.name or (f"person {share.id[:6]}" if share.id else ""),
+        name=share.name or person_words(share.id),
         seconds=share.sum.seconds,
         amounts=MoneyAmount.each(share.sum.exact),
     )
@@ -84,7 +85,6 @@ def cost_names(call: Call, request: NamesRequest) -> Empty:
 @behavior(BUDGETS, request=Empty, response=BudgetList)
 def budget_list(call: Call, request: Empty) -> BudgetList:
     """List your budgets and those of your teams, with what is spent this month. An operator sees all."""
-    found = budgets.uses(budgets.budgets_visible_to(call.invoker), call.now)
     return BudgetList(
         budgets=[
             BudgetUse(
@@ -94,7 +94,7 @@ def budget_list(call: Call, request: Empty) -> BudgetList:
                 spent=MoneyAmount(**one.spent.document()),
                 percent=one.percent,
             )
-            for one in sorted(found, key=lambda one: (-one.percent, one.holder))
+            for one in budgets.uses_listed(call.invoker, call.now)
         ]
     )
 

@@ -79,9 +79,14 @@ def title_of(line: Line) -> str:
     return name if name and line.kind is ChargeKind.WORK else f"{KINDS[line.kind]} {name}".strip()
 
 
+def person_words(key: str) -> str:
+    """Return the name of a person whose site has told only their key; empty without a key."""
+    return key and f"person {key[:6]}"
+
+
 def details_of(line: Line) -> str:
     """Return the person, the machine and the contract of a line."""
-    person = line.person_name or (line.person and f"person {line.person[:6]}")
+    person = line.person_name or person_words(line.person)
     return " · ".join(
         filter(None, (person, line.machine_name, line.contract and f"contract {short(line.contract)}"))
     )

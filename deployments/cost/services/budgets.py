@@ -78,6 +78,11 @@ def uses(budgets: QuerySet[Budget], now: datetime) -> list[Use]:
     return found
 
 
+def uses_listed(identity: Identity, now: datetime) -> list[Use]:
+    """Return the uses of the budgets that an identity sees, the fullest first."""
+    return sorted(uses(budgets_visible_to(identity), now), key=lambda one: (-one.percent, one.holder))
+
+
 def budget_set(holder: Identity | Team, limit: Money | None) -> None:
     """Set the budget of a person or a team in one currency. Without a limit, remove all of theirs."""
     whose = {"identity": holder} if isinstance(holder, Identity) else {"team": holder}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import datetime
-from decimal import Decimal
 from typing import Final
 
 from django.db import transaction
@@ -12,7 +11,8 @@ from django.db.models import Exists, Min, OuterRef, QuerySet
 from capabilities.key.custody import node_key
 from capabilities.rules.product import DMS
 from capabilities.rules.refusal import Refusal, not_found
-from deployments.cost.rules.amounts import ChargeKind, in_words
+from deployments.cost.rules.amounts import ChargeKind
+from deployments.cost.rules.lines import money_words
 from deployments.cost.rules.papers import Deed
 from deployments.cost.rules.spans import CLOCKS_S, OPEN, Span, moment, month_of, second
 from deployments.cost.rules.statement import (
@@ -33,7 +33,6 @@ from deployments.cost.services.exchange import EARLY, SINCE, tell_again, tell_so
 from deployments.cost.services.meter import PATIENCE_S, clock_follow, meters_give_up
 from deployments.models import Allocation, AllocationSample, Charge, Contract, Part, Statement
 from deployments.rules.states import PartState
-from node.capability.rules.money import Money
 from node.models import Peer
 from node.notice.rules.kinds import Kind
 from node.notice.services import notify_operators
@@ -256,7 +255,7 @@ def _keep(row: Statement, paper: SignedStatement) -> None:
         row.differences = sum(one.differs for one in body.lines)
     row.save()
     changed(LIVE)
-    due = " and ".join(in_words(Money(Decimal(one["amount"]), one["currency"])) for one in row.totals)
+    due = money_words(row.totals)
     if row.standing == StatementState.MARKED and paper.acts[0].initiated_by == row.site:
         title = f"{row.site_name} says that {due} is paid: please confirm"
     elif (

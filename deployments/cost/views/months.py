@@ -28,7 +28,7 @@ from deployments.cost.rules.amounts import HOUR_S, Sum, hours_in_words, in_words
 from deployments.cost.rules.lines import REST, LinesBy, balance_words, money_in, money_words, month_rows
 from deployments.cost.rules.spans import Span, days_of, moment, month_name, month_named, month_of, second
 from deployments.cost.rules.statement import StatementState
-from deployments.cost.services.budgets import WARN_PERCENT, budgets_visible_to, uses
+from deployments.cost.services.budgets import WARN_PERCENT, budgets_visible_to, uses, uses_listed
 from deployments.cost.services.exchange import SINCE
 from deployments.cost.services.sites import Names
 from deployments.cost.views.tables import spreadsheet
@@ -218,9 +218,7 @@ def budgets(request: HttpRequest) -> HttpResponse:
     may_set = invocation.may(viewer, BUDGET_SET)
     people = Identity.objects.filter(kind=Identity.Kind.USER).order_by("name")
     context = {
-        "budgets": sorted(
-            uses(budgets_visible_to(viewer), timezone.now()), key=lambda one: (-one.percent, one.holder)
-        ),
+        "budgets": uses_listed(viewer, timezone.now()),
         "holders": [*map(str, people), *map(str, Team.objects.select_related("organisation"))]
         if may_set
         else [],
