@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -80,9 +80,9 @@ def rig(unserved: Rig, tmp_path: Path) -> Iterator[Rig]:
         yield unserved
 
 
-def living(name: str, *, ahead_s: float = 0.0) -> Node:
+def living(name: str) -> Node:
     node = make_node(name)
-    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now() + timedelta(seconds=ahead_s))
+    Node.objects.filter(pk=node.pk).update(last_seen_at=timezone.now())
     return node
 
 
@@ -140,28 +140,27 @@ def test_a_beat_whose_lease_has_run_out_leaves_the_work_to_its_successor(rig: Ri
     assert living_beat()
 
 
-def test_a_queue_that_nobody_reads_stops_growing(rig: Rig) -> None:
+def test_a_task_has_one_waiting_message_which_does_not_expire(rig: Rig) -> None:
+    host, one = living("host"), rig.beat()
+    rig.run(3, one)
+    PeriodicTask.objects.filter(name="hourly").update(last_run_at=timezone.now() - timedelta(hours=2))
+    one.close()
+    # A second beat knows nothing of what the first has sent.
+    for _ in range(2):
+        with closing(rig.beat()) as one:
+            rig.run(60, one, read=False)
+    waiting = [*rig.take("monitor"), *rig.take(node_queue(host.pk))]
+    assert sorted(message["task"] for message in waiting) == ["hourly", "node", "site"]
+    assert [message["expires"] for message in waiting] == [None] * 3
+
+
+def test_a_task_is_sent_behind_a_backlog_and_again_after_its_message_was_lost(rig: Rig) -> None:
     one = rig.beat()
-    rig.run(4_000, one, read=False)
-    assert len(rig.take("monitor")) <= beat.FEW + 1
-    # What became due meanwhile is sent once.
-    assert rig.run(4, one) == {("monitor", "site"): 1, ("monitor", "hourly"): 1}
-
-
-def test_a_message_expires_after_its_interval_on_the_clock_of_its_node(rig: Rig) -> None:
-    host, fast = living("host"), living("fast", ahead_s=600)
-    one = rig.beat()
-    before = timezone.now()
-    rig.run(6, one, read=False)
-    took_s = (timezone.now() - before).total_seconds()
-
-    def lifetime_s(queue: str) -> float:
-        (message,) = rig.take(queue)
-        return (datetime.fromisoformat(message["expires"]) - before).total_seconds()
-
-    assert 5 <= lifetime_s("monitor") <= 5 + took_s
-    assert 5 <= lifetime_s(node_queue(host.pk)) <= 5 + took_s
-    assert 605 <= lifetime_s(node_queue(fast.pk)) <= 605 + NUMBERS.node_beat_s + took_s
+    for _ in range(2):
+        for _ in range(50):
+            rig.app.send_task("site", queue="monitor")
+        rig.run(20, one, read=False)
+        assert sum("celery_beat_task" in message for message in rig.take("monitor")) == 1
 
 
 def test_a_new_beat_goes_on_from_the_last_runs(rig: Rig) -> None:

@@ -7,13 +7,12 @@ time of Celery's own, every process took 7 MB more, and its admin lets people ru
 from __future__ import annotations
 
 import gc
+import json
 import logging
 import math
 import os
 import time
-from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
@@ -28,18 +27,25 @@ from capabilities.rules.numbers import NUMBERS
 from node.broker import broker
 from node.models import Node
 from node.periodic.lease import Lease
-from node.wake import node_queue
 from workers.runtime.periodic import apart_s, entries_for, interval_of, last_runs, queue_of, rows_keep
 
 logger = logging.getLogger(__name__)
-# A queue with fewer messages is not backed up: they may have arrived a moment ago.
-FEW: Final = 10
+# The header of a message that holds the name of its entry.
+ENTRY_HEADER: Final = "dms_periodic"
+# Says whether a message in the queue has a text. It runs in Redis, so that a long queue does not travel.
+IN_QUEUE: Final = """
+for _, message in ipairs(redis.call("LRANGE", KEYS[1], 0, -1)) do
+    if string.find(message, ARGV[1], 1, true) then return 1 end
+end
+return 0
+"""
 
 
 class Scheduler(beat.Scheduler):
-    """Sends `beat_schedule`. Every `beat_look_s` it renews its lease, and looks at the nodes and the queues.
+    """Sends `beat_schedule`. Every `beat_look_s` it renews its lease, and looks at the nodes.
 
     It counts on the monotonic clock, so that a clock which is set back stops no sweep. It catches up on nothing.
+    No message expires, because a busy worker would then run nothing. Instead an entry has at most one in its queue.
     """
 
     # The process id of the worker that runs this beat (`worker --beat`).
@@ -48,13 +54,10 @@ class Scheduler(beat.Scheduler):
     def __init__(self, *args: Any, **options: Any) -> None:
         self._broker = broker(NUMBERS.beat_look_s)
         self._lease = Lease(self._broker)
+        self._in_queue = self._broker.register_script(IN_QUEUE)
         self._state = ""
         self._look_at = self._leased_until = 0.0
         self._due: dict[str, float] = {}
-        # By queue: how far the clock of its node may be ahead, and how many messages waited at the last look.
-        self._ahead_s: dict[str, float] = {}
-        self._waiting: dict[str, int] = {}
-        self._unread: set[str] = set()
         self._nodes: list[UUID] | None = None
         self._shown = False
         super().__init__(*args, **options)
@@ -72,8 +75,6 @@ class Scheduler(beat.Scheduler):
             self._leased_until = now + NUMBERS.beat_lease_s if self._look(now) else 0.0
         next_at = self._look_at
         for name, due in self._due.items():
-            if queue_of(self.schedule[name]) in self._unread:
-                continue
             if due <= now and time.monotonic() < self._leased_until:
                 due = self._due[name] = now + _pause_s(self._send(self.schedule[name]))
             if due > now:
@@ -96,7 +97,6 @@ class Scheduler(beat.Scheduler):
                 return False
             close_old_connections()
             self._follow_nodes(now)
-            self._follow_queues()
         except RedisError as fault:
             # Wake-ups are being lost, so every sweep is due when the broker is back.
             self._due |= {name: now for name in self._due if interval_of(self.schedule[name])}
@@ -117,10 +117,7 @@ class Scheduler(beat.Scheduler):
 
     def _follow_nodes(self, now: float) -> None:
         """Give each living node its entries, and take those of the others away."""
-        self._ahead_s, nodes = {}, []
-        for pk, ahead_s in _living(timezone.now()).items():
-            self._ahead_s[node_queue(pk)] = ahead_s
-            nodes.append(pk)
+        nodes = _living()
         if nodes != self._nodes:
             entries = entries_for(self.app, nodes)
             for name, at in last_runs(entries).items():
@@ -136,23 +133,19 @@ class Scheduler(beat.Scheduler):
                 rows_keep(self.schedule.values())
                 self._shown = True
 
-    def _follow_queues(self) -> None:
-        """Note the queues that nobody reads. Only a worker discards expired messages, so Redis would fill up."""
-        queues = list({queue_of(entry) for entry in self.schedule.values()})
-        lengths = self._broker.pipeline(transaction=False)
-        for queue in queues:
-            lengths.llen(queue)
-        before, self._waiting = self._waiting, dict(zip(queues, lengths.execute(), strict=True))
-        self._unread = {queue for queue in queues if FEW <= before.get(queue, 0) <= self._waiting[queue]}
-
     def _send(self, entry: beat.ScheduleEntry) -> beat.ScheduleEntry:
-        if interval_s := interval_of(entry):
-            # The worker compares the time of expiry with its own clock.
-            expires = interval_s + self._ahead_s.get(queue_of(entry), 0.0)
-            entry.options = {**(entry.options or {}), "expires": expires}
-        self.apply_entry(entry)
+        if not self._waits(entry):
+            entry.options = {**(entry.options or {}), "headers": {ENTRY_HEADER: entry.name}}
+            self.apply_entry(entry)
         entry.last_run_at = timezone.now()
         return entry
+
+    def _waits(self, entry: beat.ScheduleEntry) -> bool:
+        """Say whether a message of the entry is still in its queue. The queue tells, so a lost one blocks nothing."""
+        try:
+            return bool(self._in_queue(keys=[queue_of(entry)], args=[json.dumps(entry.name)]))
+        except RedisError:
+            return False  # the sending fails, too, and says why
 
 
 def _pause_s(entry: beat.ScheduleEntry) -> float:
@@ -160,17 +153,10 @@ def _pause_s(entry: beat.ScheduleEntry) -> float:
     return math.ceil(float(entry.is_due()[1]) * 10) / 10
 
 
-def _living(now: datetime) -> Mapping[UUID, float]:
-    """Return the nodes whose worker runs, each with the seconds by which its clock may be ahead of this one.
-
-    A node writes its heartbeat by its own clock. The host node is this machine.
-    """
-    rows = Node.objects.order_by("created_at", "pk").values_list("pk", "last_seen_at", "left_at", "lost_at")
-    return {
-        pk: max(0.0, (seen - now).total_seconds() + NUMBERS.node_beat_s) if place else 0.0
-        for place, (pk, seen, left, lost) in enumerate(rows)
-        if seen and not left and not lost
-    }
+def _living() -> list[UUID]:
+    """Return the nodes whose worker runs."""
+    rows = Node.objects.filter(last_seen_at__isnull=False, left_at=None, lost_at=None)
+    return list(rows.order_by("created_at", "pk").values_list("pk", flat=True))
 
 
 @beat_init.connect

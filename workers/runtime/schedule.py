@@ -15,12 +15,12 @@ class Entry(TypedDict):
 
     task: str
     schedule: float
-    options: dict[str, str | float]
+    options: dict[str, str]
 
 
 def every(task: str, seconds: float, queue: str) -> Entry:
-    """Return an entry that sends `task` to `queue` every `seconds`. A message expires when the next one is due."""
-    return {"task": task, "schedule": seconds, "options": {"queue": queue, "expires": seconds}}
+    """Return an entry that sends `task` to `queue` every `seconds`."""
+    return {"task": task, "schedule": seconds, "options": {"queue": queue}}
 
 
 # These need the host node's key, or must run only once for all nodes.
