@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import os
 import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from docker import DockerClient
 
+from capabilities.rules.numbers import NUMBERS
 from tests.integration.docker_rig import Rig
 from workers.executors import registry
 from workers.executors.base import Cause, ExecutorError
@@ -17,6 +20,7 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import base as base_image
 from workers.executors.docker.images import base_files, pull
 from workers.executors.docker.images.programs import ProgramImage
+from workers.executors.docker.names.tool import Tool
 
 
 @pytest.fixture
@@ -79,6 +83,26 @@ def test_a_machine_unlike_the_engine_says_so(
     with pytest.raises(ExecutorError, match="riscv64") as refusal:
         obtain(reserved, tmp_path)
     assert refusal.value.cause is Cause.IMAGE_MISSING
+
+
+def test_a_helper_image_that_timed_out_is_built_at_the_next_try(
+    reserved: str, rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(base_image, "WITH_PYTHON", reserved)
+    engine = Engine()
+    engine.client()  # it keeps the usual time limit
+    tool = Tool(engine, rig.node, tmp_path / "lock")
+    (tmp_path / "ldd").write_text("#!/bin/sh\nexec sleep 60\n")
+    (tmp_path / "ldd").chmod(0o755)
+    with monkeypatch.context() as busy:
+        busy.setenv("PATH", str(tmp_path), prepend=os.pathsep)
+        busy.setattr(base_files, "NUMBERS", replace(NUMBERS, docker_timeout_s=0.1))
+        with pytest.raises(ExecutorError) as late:
+            tool.lacking(rig.deployment)
+    # With this cause an allocation waits, and its version does not fail.
+    assert (late.value.cause, late.value.transient) == (Cause.ENGINE_UNREACHABLE, True)
+    assert "/" not in late.value.detail
+    assert tool.lacking(rig.deployment) == ""
 
 
 def test_the_registry_of_executors_gives_one_instance_a_process() -> None:

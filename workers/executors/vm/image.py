@@ -13,7 +13,7 @@ from docker import APIClient
 from docker.errors import DockerException
 
 from workers.executors.docker.images.base import brought, demand_same_machine
-from workers.executors.docker.images.base_files import Layer, busybox_layer, libraries
+from workers.executors.docker.images.base_files import Layer, busybox_layer, libraries, output_of
 from workers.executors.vm.firmware import uefi
 
 REFERENCE: Final = "dms.local/vm:1"
@@ -170,8 +170,7 @@ def _layer() -> Layer:
     modules = [file for place in MODULES for file in Path("/").glob(f"{place}/accel-tcg-*.so")]
     for file in (*modules, *libraries([*programs, *modules])):
         layer.copy(file)
-    told = subprocess.run([emulator(), "-L", "help"], capture_output=True, text=True, timeout=10, check=False)
-    folders = [Path(line).resolve() for line in told.stdout.splitlines()]
+    folders = [Path(line).resolve() for line in output_of(emulator(), "-L", "help").splitlines()]
     for name in ROMS:
         for folder in folders:
             if (folder / name).exists():

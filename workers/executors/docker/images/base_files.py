@@ -14,6 +14,9 @@ import tarfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from capabilities.rules.numbers import NUMBERS
+from workers.executors.docker.engine import unreachable
+
 TOOLS = re.findall(
     r"\S+",
     """sh basename base64 cat chmod chown cp cut date dd df dirname du echo env expr false find grep head
@@ -132,8 +135,7 @@ def busybox_layer() -> Layer | None:
     if found is None:
         return None
     program = Path(found).resolve()
-    listed = subprocess.run([program, "--list"], capture_output=True, text=True, timeout=10, check=False)
-    applets = listed.stdout.split()
+    applets = output_of(program, "--list").split()
     if not {"sh", "wget", "httpd", "sleep"} <= set(applets):
         return None
     layer = Layer()
@@ -176,10 +178,27 @@ def libraries(programs: Iterable[Path]) -> list[Path]:
     ldd = shutil.which("ldd")
     if ldd is None:
         return []
-    command = [ldd, *map(str, programs)]
-    listed = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False).stdout
+    # One call for each program, so that the time limit holds for a hundred of them as it does for one.
+    listed = "".join(output_of(ldd, program) for program in programs)
     found = re.findall(r"(?:=>\s+)?(/\S+)\s+\(0x", listed)
     return [Path(path) for path in sorted(set(found))]
+
+
+def output_of(program: str | Path, *arguments: str | Path) -> str:
+    """Return what a program of this machine prints. If it is late, the ExecutorError lets the node try again."""
+    try:
+        return subprocess.run(
+            [program, *arguments],
+            capture_output=True,
+            text=True,
+            timeout=NUMBERS.docker_timeout_s,
+            check=False,
+        ).stdout
+    except subprocess.TimeoutExpired:
+        raise unreachable(
+            f"the machine is too busy to build the node's helper image: {Path(program).name} did not answer "
+            f"within {NUMBERS.docker_timeout_s:g} s"
+        ) from None
 
 
 def _modules(folder: Path) -> Iterator[Path]:
