@@ -20,6 +20,7 @@ from node.machine.rules.gpus import vendor_name
 from node.machine.rules.instances import public_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutionRequest, ExecutorError, Inside
 from workers.executors.docker import nvidia
+from workers.executors.docker.doubles import is_ambiguous
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
 from workers.executors.docker.images.platforms import chosen, inspected
@@ -389,9 +390,9 @@ class Launch:
 
 
 def no_network(error: APIError) -> bool:
-    """Say whether the engine misses the container's network."""
+    """Say whether the engine misses the container's network, or has two of its name."""
     text = words(error)
-    return error.status_code == 404 and "network" in text and "not found" in text
+    return is_ambiguous(error) or (error.status_code == 404 and "network" in text and "not found" in text)
 
 
 def left_over(text: str) -> bool:

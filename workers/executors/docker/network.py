@@ -23,6 +23,7 @@ from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
 from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.doubles import keep_one, network_inspect, network_remove
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.firewall.bridges import latch
 from workers.executors.docker.names.routes import needed_here
@@ -173,7 +174,7 @@ class Networks:
         if (name := self.name(deployment_id)) in self._known:
             return name
         with self._engine.errors("making the deployment's network"):
-            if self._engine.client().networks(names=[name]):
+            if keep_one(self._engine.client(), name):
                 self._known.add(name)
                 return name
             if planned:
@@ -264,7 +265,7 @@ class Networks:
         """Return whether the network exists and no container is in it, not even one that does not run."""
         client = self._engine.client()
         with suppress(NotFound):
-            found = client.inspect_network(name)
+            found = network_inspect(client, name)
             return not found.get("Containers") and not client.containers(all=True, filters={"network": name})
         return False
 
@@ -305,9 +306,7 @@ class Networks:
     def _refusal(self, name: str) -> str:
         """Remove the network; return the engine's message when it is still in use, else an empty text."""
         try:
-            self._engine.client().remove_network(name)
-        except NotFound:
-            return ""
+            network_remove(self._engine.client(), name)
         except APIError as error:
             if not any(mark in words(error) for mark in IN_USE):
                 raise
@@ -349,7 +348,7 @@ class Networks:
         if client.containers(all=True, filters={"network": name}):
             return False
         with suppress(NotFound):
-            for end in (client.inspect_network(name).get("Containers") or {}).values():
+            for end in (network_inspect(client, name).get("Containers") or {}).values():
                 # The engine may have removed the endpoint in the meantime.
                 with suppress(NotFound):
                     client.disconnect_container_from_network(end["Name"], name, force=True)
@@ -409,12 +408,13 @@ class Networks:
     def _created(
         self, name: str, labels: Mapping[str, str], pool: IPAMPool | None, *, internal: bool = False
     ) -> str:
-        """Create a network unless one has its name. Return its id, or that name."""
+        """Create a network unless one has its name. Return the id of the one that has it now."""
         whose = labels.get(f"{LABEL}.deployment", "")
         guarded = is_guarded(whose) or PROOF in labels or (NETWORK in labels and self._guarded(whose))
         options = latch(self._engine, self._node_did, name, pool) if guarded and pool else None
+        client = self._engine.client()
         try:
-            made = self._engine.client().create_network(
+            made = client.create_network(
                 name,
                 driver="bridge",
                 options=options,
@@ -423,8 +423,9 @@ class Networks:
                 ipam=IPAMConfig(pool_configs=[pool]) if pool else None,
                 internal=internal,
             )
-        except APIError as error:
-            if error.status_code == 409 and "already exists" in words(error):
-                return name
+        except APIError:
+            if existing := keep_one(client, name):
+                return existing
             raise
-        return str(made["Id"])
+        # An earlier request for this name may have timed out, and have succeeded all the same.
+        return keep_one(client, name) or str(made["Id"])

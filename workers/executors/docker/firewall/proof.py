@@ -17,6 +17,7 @@ from docker.errors import ImageNotFound, NotFound
 from capabilities.rules.numbers import NUMBERS
 from node.firewall.rules.egress import Proof
 from workers.executors.base import Cause, ExecutorError
+from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.table import Table
 from workers.executors.docker.firewall.watchman import IMAGE, document
@@ -100,7 +101,7 @@ class Prover:
         self._networks.add(self._network, {PROOF: "1"}, internal=False)
         with self._table.turn():
             self._table.load()
-        gateway = client.inspect_network(self._network)["IPAM"]["Config"][0]["Gateway"]
+        gateway = network_inspect(client, self._network)["IPAM"]["Config"][0]["Gateway"]
         target = f"{gateway}:{secrets.choice(PORTS)}"
         # Podman makes a bridge only for a running container.
         guest = self._start("guest", self._network, "sleep 120")

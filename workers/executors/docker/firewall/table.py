@@ -12,6 +12,7 @@ from docker.errors import NotFound
 
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall import bridges, rules
 from workers.executors.docker.firewall.files import Files, Loaded
@@ -64,7 +65,7 @@ class Table:
             return False
         for name in names:
             with suppress(NotFound):  # the start finds that out, makes it again, and asks again
-                found = self._engine.client().inspect_network(name)
+                found = network_inspect(self._engine.client(), name)
                 needed = egress.guarded or name in loaded.networks
                 if needed and loaded.networks.get(name) != _digest(found["Id"], egress):
                     return False

@@ -11,6 +11,7 @@ from typing import Any
 from docker.errors import NotFound
 
 from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
 from workers.executors.docker.names.parts import Parts, Place
@@ -128,6 +129,6 @@ class Seats:
 
     def _network(self, name: str) -> Mapping[str, Any]:
         try:
-            return dict(self._engine.client().inspect_network(name))
+            return network_inspect(self._engine.client(), name)
         except NotFound:
             return {}  # the start of the container finds that out, too

@@ -17,6 +17,7 @@ from docker.types import IPAMPool
 
 from deployments.ensemble.members.networks import Network
 from workers.executors.base import LABEL, Cause, ExecutorError
+from workers.executors.docker.doubles import keep_one
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.names import routes
 from workers.executors.docker.names.subnets import subnets_of
@@ -61,10 +62,8 @@ class Bridges:
     def of(self, deployment_id: str) -> list[Bridge]:
         """Return the deployment's usual network, which may not exist, and the others that do."""
         marks = [f"{LABEL}.node={self._node_did}", f"{LABEL}.deployment={deployment_id}", NETWORK]
-        keys = sorted(
-            one["Labels"][NETWORK] for one in self._engine.client().networks(filters={"label": marks})
-        )
-        return [self.named(deployment_id, key) for key in ("", *keys)]
+        keys = {one["Labels"][NETWORK] for one in self._engine.client().networks(filters={"label": marks})}
+        return [self.named(deployment_id, key) for key in ("", *sorted(keys))]
 
     def ensure(
         self, deployment_id: str, network: Network, *, guest: bool, planned: IPv4Network | None = None
@@ -77,7 +76,7 @@ class Bridges:
             return Bridge(deployment_id, "", self._networks.ensure(deployment_id, planned))
         bridge = self.named(deployment_id, network.key)
         with self._engine.errors(f"making the network {network.name}"):
-            if not self._engine.client().networks(names=[bridge.name]):
+            if not keep_one(self._engine.client(), bridge.name):
                 self._make(bridge, network, planned, guest=guest)
         return bridge
 

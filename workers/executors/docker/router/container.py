@@ -17,6 +17,7 @@ from docker.types import IPAMConfig, IPAMPool
 
 from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL
+from workers.executors.docker.doubles import keep_one, network_remove
 from workers.executors.docker.engine import Engine, unreachable, words
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.images.programs import ProgramImage, located
@@ -108,24 +109,23 @@ class Outside:
     def ensure(self) -> None:
         """Create it unless it exists. The caller holds a lock."""
         client = self._engine.client()
-        networks = client.networks()
-        if any(network["Name"] == self.name for network in networks):
+        if keep_one(client, self.name):
             return
         labels = {f"{LABEL}.node": self._node_did, EXECUTOR: ROUTER}
         try:
             client.create_network(self.name, driver="bridge", labels=labels)
         except APIError as error:
-            taken = [*(one for network in networks for one in subnets_of(network)), *of_machine()]
+            taken = [*(one for network in client.networks() for one in subnets_of(network)), *of_machine()]
             subnet = free_subnet(own_pool(), POOL_PREFIX, taken)
             if "address pool" not in words(error) or subnet is None:
                 raise
             pools = IPAMConfig(pool_configs=[IPAMPool(str(subnet))])
             client.create_network(self.name, driver="bridge", labels=labels, ipam=pools)
+        keep_one(client, self.name)
 
     def remove(self) -> None:
         """Remove it. The caller holds a lock, and knows that the node has no router."""
-        with suppress(NotFound):
-            self._engine.client().remove_network(self.name)
+        network_remove(self._engine.client(), self.name)
 
 
 class Container:
