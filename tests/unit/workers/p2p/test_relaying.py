@@ -25,6 +25,7 @@ from workers.p2p.loop.outside import Wanted
 
 pytest.importorskip("libp2p")
 dialer = pytest.importorskip("workers.p2p.loop.connections.dialer")
+reader = pytest.importorskip("workers.p2p.loop.broadcasts.reader")
 links = pytest.importorskip("workers.p2p.loop.connections.links")
 pytestmark = pytest.mark.xdist_group("libp2p")
 NOWHERE = "/ip4/127.0.0.1/tcp/1"
@@ -149,8 +150,38 @@ def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too
         assert came_back.wait(PATIENCE_S)
         wait_for(lambda: here.peers().get(there.peer_id, {}).get("addresses") == [listens], what="one way")
         wait_for(partial(straight, here, there), what="gossip over the new way")
-        # Gossipsub keeps a peer out of its mesh for 60 s after a prune.
-        wait_for(partial(gossiping, here, there), what="gossip in both directions", timeout_s=90)
+        wait_for(partial(gossiping, here, there), what="gossip in both directions")
+
+
+def test_gossip_goes_on_if_a_host_learns_of_a_lost_connection_only_after_the_next_one_is_there(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    handle_losses = reader.PacedPubsub.handle_dead_peer_queue
+
+    async def late(self: Any) -> None:
+        losses = self.dead_peer_receive_channel
+        delayed, self.dead_peer_receive_channel = trio.open_memory_channel(0)
+
+        async def pass_on(peer: Any) -> None:
+            while not self.host.get_network().get_connections(peer):  # noqa: ASYNC110 - it has no event
+                await trio.sleep(0.05)
+            await delayed.send(peer)
+
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(handle_losses, self)
+            async for peer in losses:
+                tasks.start_soon(pass_on, peer)
+
+    monkeypatch.setattr(reader.PacedPubsub, "handle_dead_peer_queue", late)
+    with running() as make:
+        relay = make()
+        here, there = walled(make, relay), walled(make, relay)
+        wait_for(lambda: reached(here, there), what="a way through the relay")
+        wait_for(partial(gossiping, here, there), what="gossip through the relay")
+        assert there.plan is not None
+        here.wants.append(Wanted(there.peer_id, there.plan.listen[:1]))
+        wait_for(partial(straight, here, there), what="gossip over the new way")
+        wait_for(partial(gossiping, here, there), what="gossip in both directions")
 
 
 @pytest.fixture

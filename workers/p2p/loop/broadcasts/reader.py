@@ -90,6 +90,20 @@ class PacedPubsub(Pubsub):  # type: ignore[misc]  # the library's types are loos
                     self._paces.pop(who, None)
                     self._forget_all_subscriptions(stream.muxed_conn.peer_id)
 
+    async def handle_dead_peer_queue(self) -> None:
+        """Give up the stream to a peer when its connection has ended. A peer that is still connected gets a new one.
+
+        The library keeps the stream if the peer has another connection by then. The peer has meanwhile forgotten this
+        host's subscriptions, and would send it nothing until a write to the dead stream fails.
+        """
+        async with self.dead_peer_receive_channel as losses:
+            self.event_handle_dead_peer_queue_started.set()
+            async for peer in losses:
+                connections = (one.muxed_conn for one in self.host.get_network().get_connections(peer))
+                living = [one for one in connections if not one.is_closed]
+                if not living or (peer in self.peers and self.peers[peer].muxed_conn not in living):
+                    self._handle_dead_peer(peer)
+
     async def _handle_new_peer(self, peer_id: Any) -> None:
         """Begin to gossip with a peer. Allow a new try after a slow negotiation, which the library would not make."""
         try:
