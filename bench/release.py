@@ -19,7 +19,7 @@ from bench.turns import in_turns
 from dmsweb.launch.assets import assets
 from dmsweb.testbed.release import unpack
 
-LAST_RELEASE = "5627d4a"
+LAST_RELEASE = "6d82045"
 TIME_BAR, MEMORY_BAR = 1.15, 1.5
 
 

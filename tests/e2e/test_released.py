@@ -7,29 +7,39 @@ from __future__ import annotations
 
 import os
 import subprocess
-from pathlib import Path
 
 import pytest
 
+from tests.support.releases import V0_1, V0_2, V0_3, kit_of
 from tests.support.require import ROOT, require
 
 CHECK_S = 1500
-# Every change is checked against the last release. The earlier ones wait for the long run.
-RELEASES = ["5627d4a", pytest.param("8546801", marks=pytest.mark.long)]
+
+
+def test_the_home_of_the_last_release_opens_whole() -> None:
+    check(V0_3, "home")
 
 
 @pytest.mark.timeout(CHECK_S + 60)
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_promise_of_a_release_is_kept(release: str) -> None:
-    shared = require("shared")
-    for name in ("docker", "assets"):
+def test_every_other_promise_of_the_last_release_is_kept() -> None:
+    check(V0_3, "restore", "surface", "rest", "cli")
+
+
+@pytest.mark.timeout(CHECK_S + 60)
+@pytest.mark.parametrize("release", [V0_2, V0_1])
+def test_every_promise_of_an_earlier_release_is_kept(release: str) -> None:
+    check(release)
+
+
+def check(release: str, *parts: str) -> None:
+    for name in ("docker", "assets", "restic"):
         require(name)
     # The site that this process belongs to is none of its business.
     environment = {
         name: value for name, value in os.environ.items() if not name.startswith(("DMS_", "DATABASE_"))
     }
     done = subprocess.run(
-        [Path(shared, "released", release, "check"), ROOT],
+        [kit_of(release) / "check", ROOT, *parts],
         env=environment | {"DMS_FIREWALL": "off"},
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -14,10 +14,11 @@ import pytest
 
 from dmsweb.testbed import release
 from tests.support.machine import Machine, machines
+from tests.support.releases import V0_1
 from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 VERSION = "capabilities/rules/version.py"
 SERVICE = """
 version: V1
@@ -103,7 +104,7 @@ class Lab:
 def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The code of the first release, which runs with today's packages."""
     folder = tmp_path_factory.mktemp("released") / "code"
-    release.unpack("8546801", folder)
+    release.unpack(V0_1, folder)
     for parent in folder.parents:
         if parent.stat().st_uid == os.getuid() and parent != Path("/"):
             parent.chmod(parent.stat().st_mode | 0o055)

@@ -16,25 +16,28 @@ from tests.integration.test_across_updates import applied, lines, settles, sprea
 from tests.integration.test_volumes_across import two_people_stay_apart
 from tests.support.history import runs_on, twice
 from tests.support.people import Person
+from tests.support.releases import V0_1, V0_2, V0_3, source_of
 from tests.support.remains import routers
-from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.executors.base import LABEL
 
 pytestmark = [pytest.mark.xdist_group("two releases"), pytest.mark.timeout(600)]
-LAST, FIRST = "5627d4a", "8546801"
 
 
-@pytest.fixture(scope="module", params=[LAST, pytest.param(FIRST, marks=pytest.mark.long)])
+def only_with(*releases: str) -> pytest.MarkDecorator:
+    """Name the first releases of the fixture, in its order: pytest groups the tests by the place in this list."""
+    return pytest.mark.parametrize("release", releases, indirect=True, scope="module")
+
+
+@pytest.fixture(scope="module", params=[V0_2, V0_1, V0_3])
 def release(request: pytest.FixtureRequest) -> str:
     return str(request.param)
 
 
 @pytest.fixture(scope="module")
 def bed(release: str) -> Iterator[Bed]:
-    source = Path(require("shared"), "released", release, "source.tar.gz")
-    with made("--nodes", "2", "--release", f"{source}:1") as running:
+    with made("--nodes", "2", "--release", f"{source_of(release)}:1") as running:
         running.sites[0].cli("capability", "--price", "0.02 EUR per core, 1 EUR")
         yield running
 
@@ -63,19 +66,20 @@ def test_each_runs_what_the_other_places(
     assert len(held(there)[1]) == len(before[1]) + 1
     wait_for(lambda: "it runs" in here.cli("logs", key, check=False).stdout, what="its log", timeout_s=60)
     assert here.cli("exec", key, "--", "echo", "a command").stdout == "a command\n"
-    if orchestrator == 0 and release == FIRST:
+    if orchestrator == 0 and release == V0_1:
         refused = here.cli("cp", f"{key}:/etc/hostname", "-", check=False)
         assert "which cannot show files: 0.2.0 can" in refused.stderr
     shut(here, key)
     wait_for(lambda: held(there) == before, what="nothing to stay", timeout_s=60)
-    # This release meters in both directions, though the earlier one signs no statements.
+    # This release meters in both directions, though those before 0.3 sign no statements.
     (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
     assert line["Given"] == (provider == 0)
-    assert "earlier release" in bed.sites[0].cli("statement", "close", bed.sites[1].did, check=False).stderr
+    closed = bed.sites[0].cli("statement", "close", bed.sites[1].did, check=False)
+    assert ("earlier release" in closed.stderr) is (release != V0_3)
 
 
-def test_an_update_replaces_a_whole_part_of_the_earlier_release_and_goes_back(
-    bed: Bed, tmp_path: Path
+def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
+    bed: Bed, release: str, tmp_path: Path
 ) -> None:
     here, there = bed.sites
 
@@ -84,15 +88,18 @@ def test_an_update_replaces_a_whole_part_of_the_earlier_release_and_goes_back(
         return written(tmp_path, tree | {"allocations": tree["allocations"] | {"a": changed}})
 
     began, key = time.time(), deploy(here, file(version(1)))["id"]
-    own = containers(bed, key)["c"]
+    before, whole = containers(bed, key), release != V0_3
     plan = applied(here, key, file(version(2)), "--dry-run")["Difference"]["allocations"]
-    assert [one["name"] for one in plan if "earlier release" in one["gap"]] == ["a", "b"]
+    assert [one["name"] for one in plan if "earlier release" in one["gap"]] == (["a", "b"] if whole else [])
     for service, code in ((version(2), 0), (version(3, works=False), 1)):
         applied(here, key, file(service), "--wait", code=code)
         settles(bed, key, a=there, b=there, c=here)
         assert here.cli("exec", key, "a", "--", "sh", "-c", "echo $V").stdout == "2\n"
-    assert containers(bed, key)["c"] == own
-    assert twice(runs_on(there.docker, began, time.time(), f"{LABEL}.allocation")) == []
+    assert {name for name, one in containers(bed, key).items() if one == before[name]} == (
+        {"c"} if whole else {"b", "c"}
+    )
+    if whole:
+        assert twice(runs_on(there.docker, began, time.time(), f"{LABEL}.allocation")) == []
     shut(here, key)
     wait_for(lambda: not lines(there), what="an empty ledger", timeout_s=60)
 
@@ -104,11 +111,11 @@ def test_only_what_the_earlier_release_knows_runs_there(bed: Bed, release: str, 
         "nodes": {"one": {"allocations": ["web"], "peer": peer_of(there)}},
     }
     found = plan(here, written(tmp_path, tree))
-    assert found["placeable"] is (release == LAST)
-    assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == FIRST)
+    assert found["placeable"] is (release != V0_1)
+    assert ("pull_policy needs release 0.2.0" in json.dumps(found)) is (release == V0_1)
 
 
-@pytest.mark.parametrize("release", [LAST], indirect=True, scope="module")  # files travel since 0.2.0
+@only_with(V0_2)  # files travel since 0.2.0
 @pytest.mark.parametrize("orchestrator", [0, 1])
 def test_a_folder_and_its_results_travel_between_releases(
     bed: Bed, tmp_path: Path, orchestrator: int
@@ -124,11 +131,13 @@ def test_a_folder_and_its_results_travel_between_releases(
     assert (out.read_text(), out.stat().st_mtime) == ("text", 1_600_000_000)
 
 
+@only_with(V0_2, V0_1)
 def test_two_people_have_their_own_volumes_at_the_earlier_release(bed: Bed, tmp_path: Path) -> None:
     ann, _ = two_people_stay_apart(*bed.sites, tmp_path)
     assert "can neither show nor delete volumes" in ann.cli("volume", "delete", "work", check=False).stderr
 
 
+@only_with(V0_2, V0_1)
 def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed, tmp_path: Path) -> None:
     finn = Person.added(bed.sites[0], "finn", tmp_path)
     key, _ = finn.keeps(bed.sites[1])
@@ -136,6 +145,7 @@ def test_the_timeline_says_that_the_earlier_release_keeps_no_container(bed: Bed,
     finn.cli("stop", key, "--wait")
 
 
+@only_with(V0_2, V0_1)
 @pytest.mark.parametrize("orchestrator", [0, 1])
 def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_has_a_firewall(
     bed: Bed, tmp_path: Path, orchestrator: int
@@ -154,6 +164,7 @@ def test_an_ensemble_runs_over_both_releases_without_routers_and_only_this_one_h
     shut(here, key)
 
 
+@only_with(V0_2, V0_1)
 def test_the_earlier_release_gets_no_work_that_asks_for_no_way_out(bed: Bed, tmp_path: Path) -> None:
     here, there = bed.sites
     nodes = {"one": {"allocations": ["web"], "peer": peer_of(there)}}

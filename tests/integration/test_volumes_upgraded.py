@@ -7,15 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.support.people import Person
-from tests.support.require import require
+from tests.support.releases import V0_2, source_of
 from tests.support.testbed import made
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 
 def test_volumes_outlive_the_upgrade_of_either_site(tmp_path: Path) -> None:
-    source = Path(require("shared"), "released", "5627d4a", "source.tar.gz")
-    with made("--nodes", "2", "--release", f"{source}:1") as bed:
+    with made("--nodes", "2", "--release", f"{source_of(V0_2)}:1") as bed:
         new, old = bed.sites
         ann, ben = (Person.added(old, name, tmp_path) for name in ("ann", "ben"))
         cleo = Person.added(new, "cleo", tmp_path)

@@ -1,4 +1,4 @@
-"""Two sites of release 0.2.0 that work for each other are upgraded in turn, and no container notices."""
+"""Two sites of an earlier release that work for each other are upgraded in turn, and no container notices."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import pytest
 
 from tests.integration.test_across import deploy, held, shut, status, written
 from tests.integration.test_across_changes import PATIENCE_S, becomes, containers, on, places, services, shown
-from tests.support.require import require
+from tests.support.releases import V0_2, V0_3, source_of
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 
 class Work:
@@ -69,9 +69,9 @@ class Work:
         assert places(self.bed, self.ended) == {"far": [self.there.name]}
 
 
-def test_work_in_both_roles_outlives_the_upgrade_of_each_site(tmp_path: Path) -> None:
-    source = Path(require("shared"), "released", "5627d4a", "source.tar.gz")
-    with made("--nodes", "3", "--release", f"{source}:2") as bed:
+@pytest.mark.parametrize("release", [V0_3, V0_2])
+def test_work_in_both_roles_outlives_the_upgrade_of_each_site(release: str, tmp_path: Path) -> None:
+    with made("--nodes", "3", "--release", f"{source_of(release)}:2") as bed:
         bed.cli("kill", "site1", "--machine")  # a test-bed's first site always runs this release
         one, two = bed.sites = bed.sites[1:]
         empty = [held(site) for site in bed.sites]

@@ -20,7 +20,7 @@ from deployments.models import Allocation, AllocationSecrets, Version
 from deployments.outside import OUTSIDE
 from deployments.secret.given import values_renew
 from deployments.version.selectors import ensemble_in
-from tests.support.require import require
+from tests.support.releases import V0_2, source_of
 from tests.unit.deployments.content.conftest import COMPOSE
 from tests.unit.deployments.content.project import Project
 
@@ -208,7 +208,7 @@ def test_going_back_replaces_what_ran_another_image_under_the_same_name(
 
 
 def test_what_release_0_2_has_deployed_stays_until_it_changes(written: Project, tmp_path: Path) -> None:
-    with tarfile.open(Path(require("shared"), "released", "5627d4a", "source.tar.gz")) as source:
+    with tarfile.open(source_of(V0_2)) as source:
         source.extractall(tmp_path / "release")  # noqa: S202
     copies = 'worker:1\n    ports: ["20081:80"]\n    deploy: {replicas: 2}\n'
     written.write(compose_yaml=COMPOSE.replace("worker:1\n", copies))

@@ -1,0 +1,19 @@
+"""The earlier releases, by their commits. The shared data has a folder for each, with its source and its check."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.support.require import require
+
+V0_1, V0_2, V0_3 = "8546801", "5627d4a", "6d82045"
+
+
+def kit_of(release: str) -> Path:
+    """Return the folder of a release, or end the test with the reason."""
+    return Path(require("shared"), "released", release)
+
+
+def source_of(release: str) -> Path:
+    """Return the archive of a release's source."""
+    return kit_of(release) / "source.tar.gz"
