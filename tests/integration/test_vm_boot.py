@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from dataclasses import replace
 from typing import Any
 
@@ -31,7 +32,6 @@ def until_it_says(vm_rig: VmRig, name: str, text: str) -> None:
     assert text in vm_rig.log(name)
 
 
-@pytest.mark.long
 def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
     disk = boot_disks.with_grub(vm_rig.files, uefi=False)
     name = started(vm_rig, image=f"/files/{disk.name}")
@@ -40,7 +40,6 @@ def test_a_disk_boots_whose_grub_writes_to_the_screen(vm_rig: VmRig) -> None:
     assert "0000:00:04.0" in vm_rig.inside(name, "readlink", "-f", "/sys/class/net/eth0")[0]
 
 
-@pytest.mark.long
 def test_a_disk_boots_that_has_only_an_efi_partition(vm_rig: VmRig) -> None:
     require("ovmf")
     disk = boot_disks.with_grub(vm_rig.files, uefi=True)
@@ -92,3 +91,15 @@ def test_a_disk_for_both_firmwares_needs_no_uefi(vm_rig: VmRig, monkeypatch: pyt
 def test_the_log_says_that_a_disk_has_no_boot_loader(vm_rig: VmRig) -> None:
     boot_disks.partitioned(vm_rig.files / "bare.raw", "gpt", LINUX)
     until_it_says(vm_rig, started(vm_rig, image="/files/bare.raw"), "the disk has no boot loader")
+
+
+@pytest.mark.parametrize("command", ["gzip", "lz4 -l", "xz --check=crc32", "zstd"])
+def test_the_kernel_of_any_distribution_becomes_an_elf_file(command: str) -> None:
+    """Linux's own build packs it with one of these commands."""
+    program, *options = command.split()
+    content = b"\x7fELF" * 1000
+    payload = subprocess.run(
+        [require(program), *options], input=content, capture_output=True, check=True
+    ).stdout
+    size = b"" if program == "gzip" else len(content).to_bytes(4, "little")
+    assert boot_disks.unpacked(payload + size) == content

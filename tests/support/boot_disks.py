@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import lzma
 import subprocess
 from pathlib import Path
 
@@ -10,6 +9,7 @@ from tests.support.require import require
 
 MIB, SECTOR = 1 << 20, 512
 BOOT_CODE_BYTES = 440
+FORMATS = {b"\x1f\x8b": "gzip", b"\x02!L\x18": "lz4", b"\xfd7zXZ": "xz", b"\x28\xb5\x2f\xfd": "zstd"}
 EFI_SYSTEM, LINUX = "type=uefi", "type=linux"
 # Debian's cloud images write to the screen and to the serial console like this.
 MENU = """
@@ -63,15 +63,17 @@ def uncompressed(folder: Path) -> Path:
     # https://docs.kernel.org/arch/x86/boot.html: setup_sects, payload_offset and payload_length
     offset, length = (int.from_bytes(kernel[at : at + 4], "little") for at in (0x248, 0x24C))
     start = (kernel[0x1F1] + 1) * SECTOR + offset
-    packed = kernel[start : start + length - 4]  # the size of the result follows
-    if packed.startswith(b"\xfd7zXZ"):
-        content = lzma.decompress(packed)
-    else:
-        content = subprocess.run(
-            [require("lz4"), "-dc"], input=packed, capture_output=True, check=True
-        ).stdout
-    (folder / "vmlinux").write_bytes(content)
+    (folder / "vmlinux").write_bytes(unpacked(kernel[start : start + length]))
     return folder / "vmlinux"
+
+
+def unpacked(payload: bytes) -> bytes:
+    """Return what a kernel's payload holds. Each distribution chooses the format, and the first bytes tell it."""
+    program = next((name for magic, name in FORMATS.items() if payload.startswith(magic)), None)
+    assert program, f"the kernel is packed in an unknown format: {payload[:6].hex()}"
+    # The size of the result follows. Only gzip counts it as its own.
+    packed = payload if program == "gzip" else payload[:-4]
+    return subprocess.run([require(program), "-dc"], input=packed, capture_output=True, check=True).stdout
 
 
 def _write(disk: Path, at: int, content: bytes) -> None:

@@ -49,11 +49,13 @@ WANTED = {
     "/usr/share/OVMF/OVMF_CODE_4M.fd": ("ovmf",),
     "sfdisk": ("fdisk",),
     "lz4": ("lz4",),
+    "xz": ("xz-utils",),
+    "zstd": ("zstd",),
     "dropbear": ("dropbear-bin",),
     "ssh": ("openssh-client",),
-    # Long tests make a Debian of their own with it.
+    # Some tests make a Debian of their own with it.
     "debootstrap": ("debootstrap",),
-    # A long test starts deploy/compose.yaml with it.
+    # A test starts deploy/compose.yaml with it.
     "docker-compose": ("docker-compose",),
     # One package of the libp2p network is compiled.
     "gcc": ("gcc", "libc6-dev"),

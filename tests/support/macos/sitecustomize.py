@@ -6,6 +6,7 @@ import select
 import signal
 import socket
 import sys
+import sysconfig
 
 ONLY_LINUX = {
     os: (
@@ -21,5 +22,7 @@ for module, names in ONLY_LINUX.items():
     for name in names.split():
         if hasattr(module, name):
             delattr(module, name)
+# Python finds its own settings in a module that has the name of the platform, and reads them once.
+sysconfig.get_config_vars()
 sys.platform = "darwin"
 platform.system = lambda: "Darwin"
