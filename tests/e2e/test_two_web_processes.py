@@ -248,7 +248,10 @@ def test_tickets_for_a_service_count_at_the_other(site: Site, first: Web, second
         )
 
 
-def test_live_pages_at_both_get_an_update_once(site: Site, first: Web, second: Web, key: str) -> None:
+def test_live_pages_at_both_get_an_update_once(site: Site, first: Web, second: Web) -> None:
+    # Nothing else may change it meanwhile. A running one changes when it counts as up, and when a terminal has closed.
+    key = deploy(site, ensemble("true") | {"exclude_peers": [site.read("/nodes/")["items"][0]["peer_id"]]})
+    reached(site, key, "Failed")
     group = f"deployment.{key}"
     site.cli("user", "add", "erin", "--role", "viewer")
     with first.socket("/ws/live/") as one, second.socket("/ws/live/") as other:

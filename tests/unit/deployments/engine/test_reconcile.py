@@ -150,6 +150,12 @@ def test_programs_see_provisioning_even_if_the_first_report_says_running() -> No
     assert (first.status, reconcile(first, NOW).expected.status) == (Status.PROVISIONING, Status.RUNNING)
 
 
+def test_a_version_that_replaces_nothing_does_not_make_it_running_before_anything_has_started() -> None:
+    unstarted = running("mail", machine=THERE, status=AllocationStatus.PENDING, begun=False)
+    given = facts("mail:1", unstarted, status=Status.COMMITTING)
+    assert reconcile(given, NOW).expected.status is Status.UPDATING
+
+
 def test_a_deployment_that_was_opened_again_in_vain_ends_again() -> None:
     refused = running("mail", status=AllocationStatus.FAILED, cause="refused")
     plan = reconcile(facts("mail:1", refused, status=Status.FAILED), NOW)

@@ -18,7 +18,7 @@ from deployments.move.services import deployment_move, route_of
 from deployments.nodes.services.notice import notices_give
 from deployments.rules.states import TransferState
 from deployments.services.stop import stop_ask
-from deployments.transfer.services import transfer_end, transfer_set
+from deployments.transfer.services import transfer_end, transfer_open, transfer_set
 from node.machine.services.drain import drain, undrain
 from node.models import Node, Reservation, Volume
 from node.outside import OUTSIDE
@@ -159,6 +159,24 @@ def test_what_was_written_at_the_target_comes_back_with_a_move_that_fails(here: 
     played(row)
     assert places(row) == {"db": here, "web": here} and volumes() == {here}
     assert state(row) == ("Running", "undone")
+
+
+def test_a_move_whose_first_target_passes_the_data_on_leaves_only_the_last_copy(here: Node) -> None:
+    row, there = shop(here), another()
+    move(row, to="")
+    caught_up(row)
+    copied()
+    deployment_advance(row.pk)
+    worked(row)
+    # The rows are those after a loss of the target, and its return: the work and a copy are on a third machine.
+    last = world.make_node()
+    onward = transfer_open(Volume.objects.get(node=there), last, update=row.updates.get())
+    Transfer.objects.filter(pk=onward.pk).update(state=TransferState.FINISHING)
+    copied()
+    row.instances.filter(node=there).update(node=last)
+    played(row)
+    assert state(row) == ("Running", "done")
+    assert volumes() == {last}
 
 
 def test_a_cancelled_move_touches_nothing_that_runs(here: Node) -> None:
