@@ -9,18 +9,18 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import httpx._transports.default
 import hypothesis
 import pytest
 
-from dmsweb.launch.testing.run import LONG_VARIABLE
 from tests.support import engine, migrated, services
-from tests.support.examples import examples
+from tests.support.examples import examples, tries_all
 from tests.support.home import HOME, on_postgresql
 from tests.support.testbed import SHARED, shared_testbed, testbed
 
@@ -57,7 +57,9 @@ OWN_QUERIES = frozenset(
 def pytest_configure(config: pytest.Config) -> None:
     """Make the settings cheap."""
     # How long an example takes says how busy the machine is, and nothing of the code.
-    hypothesis.settings.register_profile("calm", max_examples=examples(100), deadline=None)
+    # `./dms test` tries the same examples each time, so that it fails for a change and not by chance.
+    fixed = {} if tries_all() else {"derandomize": True, "database": None}
+    hypothesis.settings.register_profile("calm", max_examples=examples(100), deadline=None, **fixed)
     hypothesis.settings.load_profile("calm")
     # Otherwise each client reads all certificate authorities, which takes more time than what it asks.
     transport = httpx._transports.default
@@ -95,7 +97,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         and "docker_client" not in fixtures_of(item)
         and (item.path.parent.name != "dmsweb" or item.path.stem.removeprefix("test_") in OWN_QUERIES)
     ]
-    config.hook.pytest_deselected(items=[item for item in items if item not in set(wanted)])
+    config.hook.pytest_deselected(items=list(set(items) - set(wanted)))
     items[:] = wanted
 
 
@@ -105,35 +107,10 @@ def fixtures_of(item: pytest.Item) -> list[str]:
 
 
 def pytest_itemcollected(item: pytest.Function) -> None:
-    """Keep the tests of a module that share a fixture in one xdist worker, and mark the tests of a release."""
-    if on_postgresql() or item.get_closest_marker("long") or _sampled(item):
-        item.add_marker(pytest.mark.release)
-    if on_postgresql():
-        # One database holds the nonces there, too.
-        for mark in item.iter_markers("django_db"):
-            if isinstance(mark.kwargs.get("databases"), list):
-                mark.kwargs["databases"][:] = ["default"]
-    used = fixtures_of(item)
-    if "shared_testbed" in used:
-        item.add_marker(pytest.mark.xdist_group("testbed"))
-    if _shares_a_fixture(item) and not item.get_closest_marker("xdist_group"):
-        item.add_marker(pytest.mark.xdist_group(item.nodeid.split("::")[0]))
-
-
-def _shares_a_fixture(item: pytest.Function) -> bool:
-    """Say whether the test uses a fixture of its module: each worker would make it again, without the earlier tests."""
-    return any(found[-1].scope == "module" for found in item._fixtureinfo.name2fixturedefs.values())
-
-
-def _sampled(item: pytest.Function) -> bool:
-    """Say whether the test may try more examples in the long run."""
-    return hypothesis.is_hypothesis_test(item.obj) or getattr(item.module, "examples", None) is examples
-
-
-def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """Print a failure of the long run at once: its summary comes an hour later."""
-    if report.failed and os.environ.get(LONG_VARIABLE) and "PYTEST_XDIST_WORKER" not in os.environ:
-        print(f"\nFAILED {report.nodeid}\n{report.longreprtext}", flush=True)  # noqa: T201
+    """On PostgreSQL one database holds the nonces, too."""
+    for mark in item.iter_markers("django_db") if on_postgresql() else ():
+        if isinstance(mark.kwargs.get("databases"), list):
+            mark.kwargs["databases"][:] = ["default"]
 
 
 @pytest.hookimpl(trylast=True)
@@ -147,16 +124,14 @@ def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """List for people what was skipped and why."""
-    reasons = Counter(
-        str(report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr).removeprefix(
-            "Skipped: "
-        )
-        for report in terminalreporter.stats.get("skipped", ())
-    )
-    if reasons:
+    skipped: dict[str, list[str]] = defaultdict(list)
+    for report in terminalreporter.stats.get("skipped", ()):
+        reason = str(report.longrepr[2] if isinstance(report.longrepr, tuple) else report.longrepr)
+        skipped[reason.removeprefix("Skipped: ")].append(Path(report.fspath).stem)
+    if skipped:
         terminalreporter.section("what this machine could not show")
-        for reason, count in sorted(reasons.items()):
-            terminalreporter.line(f"{count:4d} x {reason}")
+    for reason, modules in sorted(skipped.items()):
+        terminalreporter.line(f"{len(modules):4d} x {reason}\n       in {', '.join(sorted(set(modules)))}")
 
 
 @pytest.fixture(autouse=True)

@@ -24,13 +24,6 @@ QUICK = {
 }
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Run the tests that share a site in one xdist worker."""
-    if "shared_site" in getattr(item, "fixturenames", ()):
-        item.add_marker(pytest.mark.xdist_group("site"))
-
-
 @pytest.fixture(scope="package")
 def shared_site() -> Iterator[Site]:
     """A running site. To start one takes as much processor time as ten tests."""

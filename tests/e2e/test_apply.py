@@ -103,7 +103,6 @@ def test_only_what_has_changed_is_replaced_and_a_rollback_brings_it_back(
     working.shut_down(site, key)
 
 
-@pytest.mark.long
 def test_every_bad_version_goes_back_by_itself_and_says_why(site: Site, project: Project) -> None:
     (project.folder / "Dockerfile").write_text(
         f"FROM {working.IMAGE}\nRUN echo a $((6 * 7))nd mistake; false\n"
@@ -128,7 +127,6 @@ def test_every_bad_version_goes_back_by_itself_and_says_why(site: Site, project:
     working.shut_down(site, key)
 
 
-@pytest.mark.long
 def test_an_update_is_paused_promoted_superseded_and_cancelled(site: Site, project: Project) -> None:
     paused = project.apply("--wait", "--canary", "1", greeting="two")
     assert (paused.returncode, "version 2 is paused" in paused.stdout) == (0, True), paused

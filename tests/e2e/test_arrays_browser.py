@@ -22,7 +22,6 @@ SMALL = {"cores": "0.1", "ram": "0.1", "disk": "0.1"}
 ENDS_MS = 90_000
 
 
-@pytest.mark.long
 @pytest.mark.timeout(420)
 def test_an_array_from_the_form_runs_its_failed_task_again_and_gives_all_results(window: Visitor) -> None:
     require("docker")

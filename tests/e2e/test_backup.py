@@ -185,7 +185,6 @@ def test_a_backup_has_all_of_a_used_home_or_names_it(tmp_path: Path) -> None:
         assert (tmp_path / "back").read_text() == "2\n"
 
 
-@pytest.mark.long
 def test_a_backup_of_format_1_restores_and_its_vm_images_are_not_listed_as_whole(tmp_path: Path) -> None:
     file, old, folder = tmp_path / "site.dmsbackup", tmp_path / "old.dmsbackup", tmp_path / "files"
     (tmp_path / "disk.raw").write_bytes(os.urandom(4096))
@@ -210,7 +209,6 @@ def image_states(site: Site) -> list[str]:
     return [image["State"] for image in site.json("vm", "image", "list")["Images"]]
 
 
-@pytest.mark.long
 def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> None:
     file = tmp_path / "site.dmsbackup"
     with running_site() as site:
@@ -244,7 +242,6 @@ def test_what_stands_in_the_way_is_said_and_nothing_changes(tmp_path: Path) -> N
     assert not (tmp_path / "nothing").exists()
 
 
-@pytest.mark.long
 def test_through_a_pipe_with_postgresql(tmp_path: Path) -> None:
     require("pg_dump")
     require("docker")

@@ -15,7 +15,7 @@ import pytest
 from tests.support.require import ROOT, require
 from tests.support.wheel import listed_versions, locked_versions, wheel_build
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 PACKAGES = "ca-certificates,git,pipx,python3,python3-venv"
 CERTIFICATES = "etc/ssl/certs/ca-certificates.crt"

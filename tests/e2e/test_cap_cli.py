@@ -11,8 +11,6 @@ import pytest
 from tests.support import ledger_cli
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 ASKED = "/dms/node/peers"
 
 

@@ -20,7 +20,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(3600)]
 
 # A database with its application, one with health checks, one with files beside it: who counts its starts, and where.
 COUNTED = {

@@ -18,7 +18,7 @@ from tests.support.programs import PATIENCE_S, from_pypi, image, install
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, made
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = pytest.mark.timeout(2400)
 
 TAG = "dms-test/torchrun:1"
 IMAGE = """COPY packages /opt/packages

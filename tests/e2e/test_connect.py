@@ -24,7 +24,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("connect"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.xdist_group("connect"), pytest.mark.timeout(900)]
 WAIT_S = 120
 
 

@@ -20,7 +20,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 
 @pytest.fixture(scope="module")
@@ -227,7 +227,6 @@ def test_cancel_works_in_each_phase(live: Site) -> None:
     assert again.returncode == 1
 
 
-@pytest.mark.long
 def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
     live.cli("user", "add", "kate")
     token = live.json("user", "token", "kate")["token"]
@@ -262,7 +261,6 @@ def test_each_quota_is_refused_with_its_numbers(live: Site) -> None:
     assert again["errors"][0]["hint"]
 
 
-@pytest.mark.long
 def test_cancel_while_it_waits_to_restart_and_while_it_stops(live: Site) -> None:
     fails = tree(0.1, kind="task", command="exit 3", failure_recovery="one_for_one")
     fails["allocations"]["one"]["restart"] = {"max": 9, "within": "10m", "backoff": "5m", "backoff_max": "5m"}
@@ -289,7 +287,6 @@ def test_cancel_while_it_waits_to_restart_and_while_it_stops(live: Site) -> None
     assert len(asked) == 1, asked
 
 
-@pytest.mark.long
 def test_cancel_at_any_moment_of_a_start(live: Site) -> None:
     phases = set()
     for step in range(8):
@@ -316,7 +313,6 @@ def _starting(site: Site, deployment: str) -> bool:
     return any(item["progress"] for item in shown["Allocations"])
 
 
-@pytest.mark.long
 def test_plan_queue_quota_and_drain_on_pages(live: Site) -> None:
     live.cli("user", "quota", "admin", "--deployments", "50", "--memory", "2GiB")
     first = working.deploy(live, tree(0.8))

@@ -17,7 +17,6 @@ from tests.support.envelopes import Signer
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
 PROCESSES = {"DMS_WEB_PROCESSES": "4", "DMS_WORKER_PROCESSES": "2"}
 # PostgreSQL keeps three for its superusers.
 ACCEPTED = 97

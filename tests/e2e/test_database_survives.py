@@ -18,7 +18,7 @@ from tests.support.own_engine import OwnEngine, own_engine
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.xdist_group("own-engine"), pytest.mark.timeout(900)]
 
 COMPOSE = """name: shop
 services:

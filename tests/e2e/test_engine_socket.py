@@ -25,7 +25,6 @@ services:
 """
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_socket_is_refused_allowed_and_withdrawn(tmp_path):
     file = tmp_path / "compose.yaml"

@@ -18,8 +18,6 @@ from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 EXAMPLES = ROOT / "examples"
 # Their images come from a registry, or they need what this machine may lack.
 ELSEWHERE = {"gpu", "udp", "vm"}

@@ -22,7 +22,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.executors.base import EXECUTOR, LABEL
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 WAIT_S = 240
 NAME = "growing"
 SERVES = "exec httpd -f -p 80 -h /tmp"

@@ -13,7 +13,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 SERVE = "mkdir /tmp/w; (sleep 2; echo ok > /tmp/w/health) & exec httpd -f -p 8080 -h /tmp/w"
 
 

@@ -11,8 +11,6 @@ import pytest
 
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 WITHOUT = "import hashlib; del hashlib.scrypt; from dmsweb.cli.main import main; main()"
 
 

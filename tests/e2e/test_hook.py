@@ -6,7 +6,6 @@ import json
 import subprocess
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.browser import Visitor
@@ -29,7 +28,6 @@ def commit(folder: Path, text: str) -> None:
     git(folder, "commit", "-qm", text)
 
 
-@pytest.mark.long
 def test_a_push_builds_and_runs_the_new_commit(window: Visitor, tmp_path: Path) -> None:
     require("docker")
     site, folder = window.site, tmp_path / "app"

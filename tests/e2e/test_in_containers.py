@@ -26,7 +26,7 @@ from tests.support.stock import PASSWORD
 from tests.support.wheel import listed_versions, locked_versions
 from workers.executors.docker.causes import engine_began
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800), pytest.mark.xdist_group("in-containers")]
+pytestmark = [pytest.mark.timeout(1800), pytest.mark.xdist_group("in-containers")]
 
 START_S = 300
 ENGINE = "unix:///var/run/docker.sock"

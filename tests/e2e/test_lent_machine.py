@@ -22,7 +22,7 @@ from tests.support.testbed import Bed, BedSite, made
 from tests.support.world import BEYOND, INTERNET_NAME, name_server
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 EVERYTHING = {"internet", "machine", "dashboard", "router", *BEYOND}
 
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import json
 
-import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.e2e.browser import log_in, visitor
 from tests.e2e.working import deploy, ensemble, reached
 from tests.support.services import wait_for
 from tests.support.site import Site
-
-pytestmark = pytest.mark.long
 
 # The first lines are older than what the page loads; one steers a terminal, one is very long.
 SCRIPT = (

@@ -71,7 +71,6 @@ def proved(site: Site) -> dict[str, Any]:
     )
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "database"), [("folder", "sqlite"), ("s3", "postgresql"), ("sftp", "sqlite")]
 )
@@ -169,7 +168,6 @@ def test_a_damaged_repository_fails_the_proof_and_the_operator_is_told(tmp_path:
         assert key not in site.log("worker") + site.log("web")
 
 
-@pytest.mark.long
 def test_an_earlier_backup_comes_back_with_the_volumes_of_its_time(tmp_path: Path) -> None:
     with with_a_volume(tmp_path) as (site, key):
         site.cli("backups", "now")
@@ -185,7 +183,6 @@ def test_an_earlier_backup_comes_back_with_the_volumes_of_its_time(tmp_path: Pat
         assert in_volume(site, "cat note; stat -c '%u %g %a' note") == "first\n70 71 640\n"
 
 
-@pytest.mark.long
 def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_path: Path) -> None:
     def backups() -> list[dict[str, Any]]:
         return [one for one in site.ask("/dms/backup/status")["Runs"] if one["Kind"] == "backup"]
@@ -221,7 +218,6 @@ def test_the_schedule_outlives_a_killed_worker_and_old_backups_are_pruned(tmp_pa
         assert sum(path.stat().st_size for path in tmp_path.glob("data/*/*")) < 2_000_000
 
 
-@pytest.mark.long
 def test_large_volumes_take_turns_and_a_lost_disk_or_snapshot_is_a_fault(tmp_path: Path) -> None:
     folder = tmp_path / "disk"
     with with_a_volume(folder, {"DMS_BACKUP_PROOF_BYTES": "1000"}) as (site, _):
@@ -246,7 +242,6 @@ def test_large_volumes_take_turns_and_a_lost_disk_or_snapshot_is_a_fault(tmp_pat
         assert site.json("backups", "now")["State"] == "done"
 
 
-@pytest.mark.long
 def test_the_page_sets_up_backups_and_follows_the_first_one_and_its_proof(tmp_path: Path) -> None:
     require("restic")
     with running_site() as site, chromium() as browser, visitor(browser, site, width=390) as window:

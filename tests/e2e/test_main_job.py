@@ -132,7 +132,6 @@ def test_forbidden_options_are_refused_before_anything_is_written(site: Site, tm
     assert site.json("get", "deployments")["total"] == before
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("hidden", [False, True])
 def test_the_demo_runs_with_and_without_docker(hidden: bool, tmp_path: Path) -> None:
     require("bwrap" if hidden else "docker")
@@ -150,7 +149,6 @@ def test_the_demo_runs_with_and_without_docker(hidden: bool, tmp_path: Path) -> 
         assert not (fresh.home / "run" / "supervisor.pid").exists() or not _alive(fresh)
 
 
-@pytest.mark.long
 def test_a_demo_without_an_executor_announces_nothing_and_leaves_no_site(tmp_path: Path) -> None:
     for program in ("bwrap", "unshare"):
         (tmp_path / program).symlink_to("/bin/false")

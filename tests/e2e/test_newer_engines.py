@@ -50,7 +50,6 @@ def opened(site: Site) -> str:
         return window.page.inner_text("body")
 
 
-@pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("name", ["docker_28", "podman"])
 def test_the_demo_a_built_project_its_update_and_results_work(name: str, tmp_path: Path) -> None:

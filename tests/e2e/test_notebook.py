@@ -18,7 +18,7 @@ from tests.support.services import wait_for
 from tests.support.site import Site
 from workers.executors.docker.images.base_files import libraries, machine_layer
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.xdist_group("open_elsewhere"), pytest.mark.timeout(900)]
 # The image that the template names.
 TAG = "quay.io/jupyter/scipy-notebook:latest"
 DOCKERFILE = """FROM {base}

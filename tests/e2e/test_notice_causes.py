@@ -17,7 +17,7 @@ from tests.support.receivers import HOST, Webhooks
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 QUICK = {
     "DMS_DOWNLOAD_HOSTS": HOST,
     "DMS_ONBOARD_MIN_SHARE_PERCENT": "1",

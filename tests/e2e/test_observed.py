@@ -16,7 +16,7 @@ from tests.support.envelopes import client_of
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(240), pytest.mark.xdist_group("observed")]
+pytestmark = [pytest.mark.timeout(240), pytest.mark.xdist_group("observed")]
 
 
 @pytest.fixture(scope="module")

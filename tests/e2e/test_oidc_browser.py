@@ -11,8 +11,6 @@ from tests.e2e.browser import Visitor, log_in, visitor
 from tests.support.oidc_process import RunningProvider, running_provider
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 PHONE = 390
 # Pages that refuse are errors in the console, too.
 REFUSALS = ("403", "503")

@@ -112,7 +112,6 @@ def postgres() -> Iterator[str]:
     engine.close()
 
 
-@pytest.mark.long
 def test_postgresqls_own_client_reaches_a_database_there(sites: tuple[Site, Site], postgres: str) -> None:
     asking, _ = sites
     tree = ensemble("", image=postgres, disk="1GiB")

@@ -11,7 +11,7 @@ import pytest
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("two_sites")]
+pytestmark = pytest.mark.xdist_group("two_sites")
 # However long the other one takes to answer: what is said then is about certificates.
 TLS = {"DMS_TLS": "self", "DMS_PEER_CONNECT_TIMEOUT_S": "30", "DMS_PEER_HELLO_TIMEOUT_S": "30"}
 

@@ -113,7 +113,6 @@ def test_it_is_small_and_called_by_its_name(installed: Environment) -> None:
     assert "neither tests nor benchmarks" in installed.dms("test").stderr
 
 
-@pytest.mark.long
 def test_the_commands_of_django_and_celery_run_it(installed: Environment, tmp_path: Path) -> None:
     python = [installed.folder / "venv" / "bin" / "python", "-m"]
     variables = installed.variables("stock") | {"DJANGO_SETTINGS_MODULE": "dmsweb.settings"}

@@ -32,7 +32,7 @@ nodes:
     allocations: [ticker]
 """
 # Colours do not depend on the width.
-WINDOWS = [pytest.param(1440, "light", marks=pytest.mark.long), (390, "dark")]
+WINDOWS = [(1440, "light"), (390, "dark")]
 
 
 def test_a_stranger_is_asked_to_log_in(site: Site, browser: Browser) -> None:
@@ -226,7 +226,7 @@ def test_a_change_is_shown_though_its_fetch_was_cut_off(window: Visitor) -> None
     expect(page.locator("#test-box")).to_have_text("after")
 
 
-@pytest.mark.parametrize("lost", [1, pytest.param(9, marks=pytest.mark.long)])
+@pytest.mark.parametrize("lost", [1, 9])
 def test_a_chart_whose_program_is_lost_on_its_way_is_asked_for_again(window: Visitor, lost: int) -> None:
     asked: list[str] = []
 

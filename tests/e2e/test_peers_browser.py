@@ -14,7 +14,7 @@ from tests.e2e.browser import Visitor, chromium, log_in, visitor
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("two_sites")]
+pytestmark = pytest.mark.xdist_group("two_sites")
 
 
 def clean(window: Visitor) -> None:

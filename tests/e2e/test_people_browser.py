@@ -21,8 +21,6 @@ from tests.e2e.browser import Visitor, log_in, visitor
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 PASSWORD = "correct horse battery"
 WAIT_S = 30.0
 ACCESS_ENDED = 4401

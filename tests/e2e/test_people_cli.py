@@ -17,8 +17,6 @@ import pytest
 
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 HELLO = "/public/hello"
 LIST = "/dms/node/deployment/list"
 PRUNE = "/dms/node/deployment/prune"

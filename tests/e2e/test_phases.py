@@ -16,7 +16,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.timeout(300)
 
 PORTS = [{"public": 0, "private": 80}]
 

@@ -16,8 +16,6 @@ from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
 
-pytestmark = pytest.mark.long
-
 DATABASE = 3
 
 

@@ -71,7 +71,6 @@ def test_only_a_version_that_builds_takes_over_the_ports_and_volumes(site: Site,
     working.shut_down(site, old)
 
 
-@pytest.mark.long
 def test_the_old_version_serves_while_the_new_one_builds_and_a_third_takes_over(
     site: Site, project: Project
 ) -> None:

@@ -14,7 +14,7 @@ from tests.support.rootless import rootless_engine
 from tests.support.services import wait_for
 from tests.support.site import running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
+pytestmark = pytest.mark.timeout(2400)
 # A container may use a whole core while it starts, so the page follows the limits.
 SERVE = (
     "mkdir /w; cd /sys/fs/cgroup; httpd -p 8080 -h /w; "

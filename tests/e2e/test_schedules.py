@@ -59,7 +59,6 @@ def test_apply_makes_and_changes_the_schedule_of_a_compose_file(site: Site, tmp_
     site.cli("schedule", "delete", "tidy")
 
 
-@pytest.mark.long
 def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tmp_path: Path) -> None:
     require("docker")
     file = tmp_path / "compose.yaml"
@@ -75,7 +74,6 @@ def test_a_command_runs_on_a_schedule_beside_a_service_with_hours(site: Site, tm
     site.cli("rm", "-f", "office")
 
 
-@pytest.mark.long
 def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visitor) -> None:
     require("docker")
     page = window.open("/")
@@ -118,7 +116,6 @@ def test_a_schedule_is_made_run_paused_and_deleted_in_the_browser(window: Visito
     expect(page.get_by_role("heading", name="No schedules yet")).to_be_visible()
 
 
-@pytest.mark.long
 @pytest.mark.timeout(540)
 def test_every_due_run_happens_once_while_both_workers_are_killed_and_the_site_is_down() -> None:
     require("docker")

@@ -16,8 +16,6 @@ from tests.support.require import ROOT, require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 HELLO = str(ROOT / "examples" / "hello.yaml")
 SERVICE = (
     "allocations:\n  sleeper:\n    type: service\n    executor: docker\n"

@@ -25,7 +25,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 PORT = 20080
 WAIT_S = 240
 SERVES = ["python3", "-m", "uvicorn", "service:app", "--interface", "wsgi", "--host", "0.0.0.0"]

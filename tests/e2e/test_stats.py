@@ -25,8 +25,6 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 STRANGER = f"stranger-of-e2e-{os.getpid()}"
 QUICK = {"DMS_ALLOCATION_SAMPLE_S": "1", "DMS_FOREIGN_CHECK_S": "1"}
 BUSY = "while :; do :; done"

@@ -18,8 +18,6 @@ import pytest
 from tests.support.require import require
 from tests.support.site import ROOT, Site
 
-pytestmark = pytest.mark.long
-
 DMS = str(ROOT / "dms")
 PATIENCE_S = 120.0  # for a first start, too, beside other tests
 TICKER = """

@@ -19,7 +19,7 @@ from tests.support.programs import from_pypi, image, install
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 PATIENCE_MS = 180_000
 SMALL = {"Cores": "1", "Memory in GiB": "3.5", "Disk in GiB": "1", "GPUs": "0"}

@@ -120,7 +120,6 @@ def test_a_folder_becomes_a_web_site(site: Site, start: Callable[..., str]) -> N
     assert ask(site, key, *CURL, "http://127.0.0.1/") == "<h1>Our lab</h1>"
 
 
-@pytest.mark.long
 def test_a_database_keeps_its_rows(site: Site, start: Callable[..., str]) -> None:
     site.cli("secret", "set", "POSTGRES_PASSWORD", stdin="a password for rows")
     key = start("postgresql")
@@ -131,7 +130,6 @@ def test_a_database_keeps_its_rows(site: Site, start: Callable[..., str]) -> Non
     assert ask(site, key, *PSQL, "SELECT n FROM t") == "42\n"
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "allocation", "port"),
     [

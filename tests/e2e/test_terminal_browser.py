@@ -11,8 +11,6 @@ from tests.e2e.browser import Visitor, open_tab, visitor
 from tests.e2e.working import deploy, ensemble, reached, shut_down
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 SIZE = "window.dmsTerminal.size()"
 TEXT = "window.dmsTerminal.text()"
 

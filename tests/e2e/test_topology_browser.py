@@ -23,8 +23,6 @@ from tests.support.site import ROOT, Site, running_site
 from workers.p2p.control import SOCKET, packed
 from workers.p2p.rules.framing import LENGTH_BYTES
 
-pytestmark = pytest.mark.long
-
 MAKE = """
 import json, sys
 from django.utils import timezone

@@ -278,7 +278,6 @@ def test_what_an_organisation_revokes_is_told_to_who_was_down(sites):
     assert peers[organisation]["state"] == "reachable"
 
 
-@pytest.mark.long
 def test_the_same_in_the_browser(sites):
     """An invitation made on A's page is used on B's, shown on both, and ended on A's."""
     a, b, _ = sites

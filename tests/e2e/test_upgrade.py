@@ -15,8 +15,6 @@ from tests.support.require import ROOT, require
 from tests.support.services import postgres_cluster
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 # The newest migrations of release 0.0, the one that deployed and did no more.
 PREVIOUS = {
     "accounts": "0001_initial",

@@ -12,8 +12,6 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 MIB = 1 << 20
 
 

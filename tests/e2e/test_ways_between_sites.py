@@ -15,7 +15,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 WAIT_S = 180
 NO_UDP = ("FORWARD", "-p", "udp", "-j", "DROP")
 

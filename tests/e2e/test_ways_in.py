@@ -16,8 +16,6 @@ from tests.support.envelopes import Signer, client_of, tampered
 from tests.support.require import ROOT
 from tests.support.site import Site
 
-pytestmark = pytest.mark.long
-
 EXAMPLES = ROOT / "examples"
 HELLO_TOPIC = "/nunet/hello"
 

@@ -15,8 +15,6 @@ from tests.support.owner import node_settings
 from tests.support.require import ROOT
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.long
-
 NEW = "/dms/node/deployment/new"
 
 # One line of an execution or of an allocation: where it stands, what it is called, and what would enable it.

@@ -106,7 +106,6 @@ def test_nodes_and_allocations_come_and_go_and_the_others_stay(bed: Bed, tmp_pat
         assert (manifest["nodes"].keys(), len(manifest["allocations"])) == (tree["nodes"].keys(), len(after))
 
 
-@pytest.mark.long
 def test_a_full_provider_takes_an_update_and_its_way_back_on_the_same_port(bed: Bed, tmp_path: Path) -> None:
     one, two, _ = bed.sites
     node = two.read("/nodes/", ordering="created_at")["items"][0]
@@ -170,7 +169,6 @@ def test_commands_reach_the_instance_that_they_mean_while_two_run(bed: Bed, tmp_
     assert [one.cli("logs", key, name).stdout for name in ("a", "a~1")] == ["version 2\n", "version 1\n"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("more", [{}, REDEPLOY], ids=["stays", "redeploys"])
 def test_a_cut_in_the_middle_of_an_update_leaves_nothing_twice(bed: Bed, tmp_path: Path, more: Tree) -> None:
     one, two, _ = bed.sites

@@ -21,7 +21,6 @@ from tests.support.require import require
 from workers.executors.docker.images import base
 from workers.executors.docker.images.access import OWNER
 
-pytestmark = pytest.mark.long
 CASES = sorted((Path(__file__).parent / "dockerfiles").glob("*.Dockerfile"))
 TOKEN = "it's a $ecret of two words"
 ARGUMENTS = {"GIVEN": "by the build", "http_proxy": "http://127.0.0.1:9"}

@@ -205,7 +205,6 @@ def test_a_worker_ends_without_a_copy_that_hangs_and_the_one_beside_it_takes_ove
     completed_with_results(stock, storing)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("how", ["SIGINT", "SIGQUIT", "control"])
 def test_the_other_ways_to_stop_a_worker_end_a_pull_too(
     stock: Stock, registry: HangingRegistry, how: str
@@ -234,7 +233,7 @@ def crowd(image: str, count: int) -> dict[str, Any]:
 
 @pytest.mark.parametrize(
     ("options", "pulls", "at_once"),
-    [("-c 4", 4, 1), pytest.param("", 50, NUMBERS.starts_at_once // 2, marks=pytest.mark.long)],
+    [("-c 4", 4, 1), ("", 50, NUMBERS.starts_at_once // 2)],
 )
 def test_hanging_pulls_delay_no_stop_no_lease_and_no_other_person(
     stock: Stock, registry: HangingRegistry, tmp_path: Path, options: str, pulls: int, at_once: int

@@ -181,7 +181,6 @@ def test_a_standby_takes_over_from_a_primary_that_is_cut_off_and_a_new_one_is_fo
     assert len(shop.runs()) == 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("who", "phase"), cases(UPDATE))
 def test_an_update_ends_with_one_version_whoever_dies(shop: Shop, who: str, phase: str) -> None:
     one, two, _ = shop.bed.sites
@@ -202,7 +201,6 @@ def test_an_update_ends_with_one_version_whoever_dies(shop: Shop, who: str, phas
     assert shop.runs(two)[0][0] == written_before[0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("who", "phase"), cases(TAKE_OVER))
 def test_a_take_over_ends_with_one_primary_whoever_dies(shop: Shop, who: str, phase: str) -> None:
     one, two, three = shop.bed.sites

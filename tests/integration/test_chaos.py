@@ -44,7 +44,7 @@ def test_every_kind_of_the_plan_is_a_valid_ensemble() -> None:
 
 @pytest.mark.xdist_group("own-engine")
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("processes", "faults"), [(1, 18), pytest.param(2, 24, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("processes", "faults"), [(1, 18), (2, 24)])
 def test_nothing_acknowledged_is_lost(
     processes: int, faults: int, capsys: pytest.CaptureFixture[str]
 ) -> None:

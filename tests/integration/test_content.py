@@ -29,7 +29,7 @@ from tests.support.workers import machines
 from workers.executors.base import LABEL
 from workers.executors.docker.images.base_files import busybox_layer
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 LOGIN = {"username": "user", "password": "secret"}
 SIZE = {"cpu": {"cores": 0.1}, "ram": {"size": "64MiB"}, "disk": {"size": "64MiB"}}
 RUNS = ["sh", "-c", "test $RELEASE != broken || exit 3; trap exit TERM; sleep 900 & wait"]

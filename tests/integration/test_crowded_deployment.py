@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support.races import race
-
-pytestmark = pytest.mark.long
 
 ROUNDS = 8
 PROGRAM = "tests.integration.crowd"

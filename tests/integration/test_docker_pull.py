@@ -26,8 +26,6 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images import pull
 from workers.executors.docker.images.base import REFERENCE
 
-pytestmark = pytest.mark.long
-
 LOGIN = {"username": "user", "password": "secret"}
 
 

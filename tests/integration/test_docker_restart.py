@@ -25,7 +25,7 @@ DONE = 6
 POLITE = {3: "service", 4: "service", DONE: "task", 5: "task"}
 
 
-@pytest.fixture(params=["ends its containers", pytest.param("live-restore", marks=pytest.mark.long)])
+@pytest.fixture(params=["ends its containers", "live-restore"])
 def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[OwnEngine]:
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))
     try:
@@ -39,7 +39,7 @@ def engine(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
 @pytest.mark.parametrize(
     "how",
     [
-        pytest.param(signal.SIGTERM, id="asked to stop", marks=pytest.mark.long),
+        pytest.param(signal.SIGTERM, id="asked to stop"),
         pytest.param(signal.SIGKILL, id="killed"),
     ],
 )
@@ -70,7 +70,6 @@ def test_an_engines_restart_is_its_own_cause(engine: OwnEngine, how: signal.Sign
         assert later.cause is not Cause.ENGINE_RESTARTED
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("engine", ["live-restore"], indirect=True)
 @pytest.mark.parametrize("kind", ["task", "service"])
 def test_an_end_that_nobody_saw_while_the_engine_was_away_is_the_engines_doing(

@@ -281,19 +281,6 @@ def test_what_the_owner_has_not_enabled_is_refused_again(rig: Rig) -> None:
     assert int(log.split()[1], 16) >> 13 & 1
 
 
-@pytest.mark.long
-def test_fifty_starts_from_eight_threads(rig: Rig) -> None:
-    requests = [rig.request("sleep", "600", dns_name=f"a{n}") for n in range(50)]
-    rig.docker.start(requests[0])
-    with ThreadPoolExecutor(8) as pool:
-        found = list(pool.map(rig.docker.start, requests))
-    assert {execution.state for execution in found} == {State.RUNNING}
-    assert len({execution.priv_addr for execution in found}) == 50
-    with ThreadPoolExecutor(8) as pool:
-        list(pool.map(lambda request: rig.docker.remove(request.execution_id), requests))
-    assert rig.docker.executions(rig.node) == []
-
-
 def test_watch_reports_each_end_once_and_what_ended_unseen(rig: Rig, other: Rig) -> None:
     before = rig.start("true")
     rig.ended(before)

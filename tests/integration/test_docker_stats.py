@@ -20,8 +20,6 @@ from workers.executors.docker.engine import Engine
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules.container import container_name
 
-pytestmark = pytest.mark.long
-
 MIB = 1 << 20
 BUSY = ("sh", "-c", "while :; do :; done")
 # A file in memory stays as it is, whatever the shell does with its own.

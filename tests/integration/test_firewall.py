@@ -78,7 +78,6 @@ def test_the_networks_that_an_ensemble_names_are_guarded(node: GuardedRig) -> No
     assert node.reached(app, {"mate": "mate", "gateway": f"10.213.7.1:{MOCK_PORT}"}) == {*FAR, "mate"}
 
 
-@pytest.mark.long
 def test_a_guest_from_before_the_firewall_goes_on_and_is_named_until_its_next_start(node: GuardedRig) -> None:
     older = node.serve(OPEN)
     (node.home / "work" / "firewall" / "deployments" / node.deployment).unlink()  # earlier releases have none
@@ -90,7 +89,6 @@ def test_a_guest_from_before_the_firewall_goes_on_and_is_named_until_its_next_st
     assert node.firewall.look(wanted) == Sight()
 
 
-@pytest.mark.long
 def test_a_table_that_is_removed_under_running_guests_comes_back_without_the_site(node: GuardedRig) -> None:
     app = node.serve(GUEST)
     before = node.rules()

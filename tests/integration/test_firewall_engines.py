@@ -42,7 +42,6 @@ def cabled(engine: NewerEngine) -> Iterator[None]:
             yield
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", ["docker_28", "podman"])
 def test_the_firewall_holds_on_newer_engines(name: str, tmp_path: Path) -> None:
     require("nft")

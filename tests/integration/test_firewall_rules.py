@@ -19,7 +19,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("firewall-rules"), pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.xdist_group("firewall-rules"), pytest.mark.timeout(900)]
 # In the range of public ports, so that only its address keeps a guest's variable from opening it.
 PORT = 20099
 ROUTER = "192.168.102.1"

@@ -35,7 +35,6 @@ from workers.firewall.watch import STOPPED, TAMPERED, FirewallWatch
 
 __all__ = ["node", "place"]
 
-pytestmark = pytest.mark.long
 BOTH = pytest.mark.parametrize("egress", [OPEN, GUEST], ids=["control", "guest"])
 # Sends a datagram from a container's network to each address, and prints the addresses from which it comes back.
 SEND = """

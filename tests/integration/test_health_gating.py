@@ -16,7 +16,7 @@ from workers.executors.base import State
 from workers.executors.docker.images.base import REFERENCE
 from workers.executors.docker.rules.container import container_name
 
-pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 SERVE = "mkdir -p /tmp/w && cd /tmp/w && exec httpd -f -p 8080 -h /tmp/w"
 __all__ = ["site"]
 

@@ -54,7 +54,6 @@ def running(pid: int) -> bool:
         return False
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_browser_libraries(tmp_path: Path) -> None:
     checkout = tmp_path / "checkout"

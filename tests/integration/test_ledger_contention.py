@@ -10,8 +10,6 @@ import pytest
 from tests.support.migrated import tables_give
 from tests.support.races import race
 
-pytestmark = pytest.mark.long
-
 PORTS = {"DMS_PORT_RANGE_FROM": "20000", "DMS_PORT_RANGE_TO": "20003"}
 
 

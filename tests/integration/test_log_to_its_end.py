@@ -70,7 +70,7 @@ def ended(row: Allocation) -> bool:
 
 
 @pytest.mark.parametrize("kind", ["task", "service"])
-@pytest.mark.parametrize("tail", [None, pytest.param(50_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("tail", [None, 50_000])
 def test_a_reader_that_pauses_over_the_end_gets_the_rest(
     node: Node, executor: str, kind: str, tail: int | None
 ) -> None:

@@ -160,7 +160,6 @@ def test_a_running_deployment_spreads_and_shrinks_without_new_containers(nodes: 
     assert right.page(db, INTERNET_NAME) == "internet"
 
 
-@pytest.mark.long
 def test_a_router_stays_without_peers_for_a_container_that_has_no_other_name_server(
     nodes: tuple[Node, Node], tmp_path: Path
 ) -> None:
@@ -195,7 +194,6 @@ def test_a_subnet_that_the_machine_needs_or_has_not_set_aside_is_taken(nodes: tu
     assert left.page(web, INTERNET) == "internet"
 
 
-@pytest.mark.long
 def test_named_networks_keep_their_meaning_over_two_machines(nodes: tuple[Node, Node]) -> None:
     left, right = nodes
     back = {"name": "back", "internal": True}
@@ -213,7 +211,6 @@ def test_named_networks_keep_their_meaning_over_two_machines(nodes: tuple[Node, 
     assert [left.page(proxy, host) for host in ("db", right.docker.inspect(db).priv_addr)] == ["", ""]
 
 
-@pytest.mark.long
 def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     nodes: tuple[Node, Node],
 ) -> None:
@@ -235,7 +232,6 @@ def test_a_successor_answers_at_the_address_that_another_machine_has_resolved(
     wait_for(lambda: left.page(web, "db") == "db~2", "the name of the successor")
 
 
-@pytest.mark.long
 def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: tuple[Node, Node]) -> None:
     left, right = nodes
     web = left.serve("web")
@@ -255,7 +251,6 @@ def test_a_restarted_container_and_a_killed_router_get_their_names_back(nodes: t
     wait_for(mended, "the names", 60)
 
 
-@pytest.mark.long
 def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: tuple[Node, Node]) -> None:
     left, _ = nodes
     web = left.serve("web")
@@ -278,7 +273,6 @@ def test_the_detour_of_lookups_does_not_open_the_loopback_to_neighbours(nodes: t
     assert within(neighbour.pid, fetch) == "web"
 
 
-@pytest.mark.long
 def test_a_kept_container_does_not_wait_for_the_router_of_its_last_run(nodes: tuple[Node, Node]) -> None:
     _, right = nodes
     right.join(planned(nodes, {"": SUBNET}))

@@ -150,7 +150,6 @@ def test_a_service_moves_to_another_provider_and_home_with_its_volumes(journal: 
         journal.watch(target)
 
 
-@pytest.mark.long
 def test_a_move_that_is_cancelled_after_the_start_brings_back_what_was_written_there(
     journal: Journal,
 ) -> None:
@@ -177,7 +176,6 @@ def harm_to(bed: Bed, who: str) -> Callable[[], object]:
     return lambda: (machines.kill_machine if who.endswith("engine") else machines.kill)(plan)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("who", "phase"), CASES)
 def test_whoever_dies_in_whatever_phase_of_a_move(journal: Journal, who: str, phase: str) -> None:
     home, first, second = journal.bed.sites

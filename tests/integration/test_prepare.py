@@ -16,8 +16,6 @@ from dmsweb.home import Home
 from dmsweb.launch.processes.table import take_lock, write_json
 from tests.support.migrated import tables_give
 
-pytestmark = pytest.mark.long
-
 SCRIPT = """
 import json, sys
 from dmsweb.setup.prepare import prepare

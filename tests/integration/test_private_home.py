@@ -25,7 +25,6 @@ def open_to_others(site: Site) -> set[str]:
     return found
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_a_site_is_its_users_alone_and_its_workloads_reach_their_volumes() -> None:
     for name in ("assets", "bwrap"):

@@ -21,7 +21,7 @@ from workers.executors.process import ProcessExecutor
 from workers.executors.process.shim import start_ticks
 
 
-@pytest.fixture(scope="module", params=["bwrap", pytest.param("unshare", marks=pytest.mark.long)])
+@pytest.fixture(scope="module", params=["bwrap", "unshare"])
 def bench(request: pytest.FixtureRequest) -> Iterator[Bench]:
     require("cgroup")
     require("bwrap" if request.param == "bwrap" else "userns")

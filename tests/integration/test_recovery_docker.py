@@ -24,7 +24,7 @@ from tests.integration.turns import Site, container, row, site
 from workers.executors.base import Execution, State
 from workers.executors.registry import container_name
 
-pytestmark = [pytest.mark.long, pytest.mark.django_db(transaction=True)]
+pytestmark = pytest.mark.django_db(transaction=True)
 __all__ = ["site"]
 
 # It serves, and does as it is told by a file.

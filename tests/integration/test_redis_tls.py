@@ -16,8 +16,6 @@ from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.tls_proxy import TlsProxy
 
-pytestmark = pytest.mark.long
-
 # Each kind of client asks the Redis of the site's settings for a sign of life, as the site's own processes do.
 ASK = """
 import asyncio, ssl

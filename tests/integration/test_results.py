@@ -52,7 +52,8 @@ def pages(site: BedSite) -> str:
         token = re.search(r'name="csrfmiddlewaretoken" value="([^"]+)"', http.get(link).text)
         assert token
         http.post(link, data={"csrfmiddlewaretoken": token[1]}, headers={"Referer": link})
-        keys = [row["id"] for row in site.read("/deployments/")["items"]]
+        # The two newest ones are those of the test. Other tests have left dozens.
+        keys = [row["id"] for row in site.read("/deployments/", ordering="-created_at", limit=2)["items"]]
         tabs = [f"/deployments/{key}/{tab}" for key in keys for tab in ("", "settings/", "details/")]
         found = {path: http.get(path) for path in ("/secrets/", "/audit/", *tabs)}
         assert [path for path, answer in found.items() if answer.url.path != path] == []

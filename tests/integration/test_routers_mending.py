@@ -17,8 +17,6 @@ from tests.support.services import wait_for
 from tests.support.world import World, world
 from workers.executors.docker.router.keys import PORTS_VARIABLE
 
-pytestmark = pytest.mark.long
-
 # WireGuard alone needs 15 s to give up a dead session.
 MENDED_S = 14
 STREAM_BYTES = 5_000_000

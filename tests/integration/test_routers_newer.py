@@ -19,8 +19,6 @@ from tests.support.routers import echoed, fetched, mesh
 from workers.executors.docker.images import base
 from workers.executors.docker.names import routes
 
-pytestmark = pytest.mark.long
-
 
 @pytest.fixture
 def machines() -> Iterator[list[SimpleNamespace]]:

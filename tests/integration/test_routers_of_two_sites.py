@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.support.routers import mesh, reached
 from tests.support.world import world
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.router.routers import Routers
 
 
-@pytest.mark.long
 def test_the_routers_of_two_sites_on_one_machine_keep_apart(tmp_path: Path) -> None:
     with (
         world("", "cone") as made,

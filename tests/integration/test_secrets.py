@@ -111,7 +111,6 @@ def test_the_output_of_run_is_what_the_command_wrote(idle: Bed) -> None:
         one.cli("secret", "delete", "TOKEN", "--force")
 
 
-@pytest.mark.long
 def test_a_restart_gets_the_new_value_or_the_one_from_before_while_its_site_is_away(
     idle: Bed, tmp_path: Path
 ) -> None:

@@ -89,7 +89,6 @@ def test_an_update_loses_no_request_in_either_network_of_a_service(shop: Shop):
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.usefixtures("image")
-@pytest.mark.long
 def test_copies_have_a_front_in_each_network_and_leave_nothing_behind(shop: Shop):
     shop.ports, back = PORTS[:1], chosen(240, internal=True)
     both = {"execution": inside(FRONT, back | {"aliases": ["office"]}), "healthcheck": CHECK, "replicas": 2}

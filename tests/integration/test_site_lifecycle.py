@@ -116,7 +116,6 @@ def test_sigterm_stops_everything_within_its_time_and_the_next_start_keeps_the_p
     assert "password:" not in second
 
 
-@pytest.mark.long
 def test_a_killed_supervisor_leaves_nobody_and_does_not_block_the_next_start(live: Site) -> None:
     pids = [entry["pid"] for entry in processes(live).values()]
     os.kill(live.document["pid"], signal.SIGKILL)
@@ -127,7 +126,6 @@ def test_a_killed_supervisor_leaves_nobody_and_does_not_block_the_next_start(liv
     assert live.json("status")["ready"]
 
 
-@pytest.mark.long
 def test_a_stale_pid_file_and_socket_do_not_block_a_start() -> None:
     with running_site(start=False) as site:
         home = Home(site.home)
@@ -143,7 +141,6 @@ def test_a_stale_pid_file_and_socket_do_not_block_a_start() -> None:
         assert json.loads((site.home / "run" / "site.json").read_text())["pid"] != 1
 
 
-@pytest.mark.long
 def test_two_sites_live_side_by_side(live: Site) -> None:
     with running_site() as other:
         assert other.url != live.url

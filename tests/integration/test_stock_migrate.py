@@ -46,7 +46,6 @@ def test_migrate_and_createsuperuser_make_a_site_with_an_administrator(stock):
     assert (stock.home / "secrets" / "cli-token").exists()
 
 
-@pytest.mark.long
 def test_the_flags_of_migrate_and_the_other_commands_keep_their_meaning(stock):
     assert "accounts.0001_initial" in stock.manage("migrate", "--plan")
     stock.manage("migrate", "--check", code=1)
@@ -59,7 +58,6 @@ def test_the_flags_of_migrate_and_the_other_commands_keep_their_meaning(stock):
     assert "the passphrase is wrong" in stock.manage("migrate", code=1)
 
 
-@pytest.mark.long
 def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(stock):
     tables_give(stock.home)
     assert "Unapplying accounts.0008" in stock.manage("migrate", "accounts", "0007")
@@ -76,7 +74,6 @@ def test_an_upgrade_copies_the_databases_and_waits_for_the_end_of_an_older_site(
     assert "does not know its migration node.9999_x" in stock.manage("migrate", code=1)
 
 
-@pytest.mark.long
 def test_another_home_is_refused_and_a_moved_one_is_not(stock, tmp_path, postgres_spare_url):
     stock.settings["DATABASE_URL"] = postgres_spare_url
     stock.manage("migrate")

@@ -83,7 +83,6 @@ def test_plain_uvicorn_says_what_is_missing_and_knows_its_port(stock):
     wait_for(lambda: not broker_answers(Home(stock.home)), what="the end of Redis")
 
 
-@pytest.mark.long
 def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them(stock, tmp_path):
     assert "manage.py migrate" in refusal_of(stock, "celery -A dmsweb beat")
     stock.manage("migrate")
@@ -117,7 +116,6 @@ def test_processes_that_start_together_share_one_redis_and_dms_works_beside_them
     wait_for(lambda: not broker_answers(home), what="the end of Redis")
 
 
-@pytest.mark.long
 def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
     stock.site.up()
     url, home, port = stock.site.url, Home(stock.home), free_port()
@@ -131,7 +129,6 @@ def test_a_web_process_beside_the_supervisor_keeps_redis_after_it(stock):
     assert get(stock, "/readyz").status_code == 200
 
 
-@pytest.mark.long
 def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
     stock.settings["REDIS_URL"] = redis_url
     stock.manage("migrate")
@@ -151,7 +148,6 @@ def test_runserver_reloads_and_uses_the_redis_that_is_named(stock, redis_url):
     wait_for(lambda: not stock.site.document["running"], what="the end of the reloader's child")
 
 
-@pytest.mark.long
 def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_spare_url):
     settings = {"DATABASE_URL": postgres_spare_url}
     Stock(tmp_path / "real", settings).manage("migrate")
@@ -167,7 +163,6 @@ def test_no_process_starts_with_the_database_of_another_home(tmp_path, postgres_
             assert "share one home" in refusal_of(other, line), line
 
 
-@pytest.mark.long
 def test_down_stops_uvicorn_with_all_its_workers(stock):
     stock.manage("migrate")
     web = stock.start(f"uvicorn dmsweb.asgi:application --port {free_port()} --workers 2")
@@ -177,7 +172,6 @@ def test_down_stops_uvicorn_with_all_its_workers(stock):
     assert web.wait(60) == 0
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "ready"),
     [("celery -A dmsweb worker", " ready."), ("uvicorn dmsweb.asgi:application --port 0", "Uvicorn running")],
@@ -207,7 +201,6 @@ def refusal_of(stock: Stock, line: str) -> str:
     return stock.output(process)
 
 
-@pytest.mark.long
 def test_manage_py_test_runs_tests_without_touching_the_home(tmp_path):
     stock = Stock(tmp_path / "home")
     said = stock.manage("test", "tests.unit.test_layout", "-k", "twenty_files", "--failfast", "-v", "2")

@@ -21,7 +21,7 @@ from tests.support.site import Site, running_site
 from tests.support.stock import Stock, ending
 from tests.support.workers import machines
 
-pytestmark = [pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 TASK = working.ensemble("true", kind="task", executor="process")
 SITE_QUEUES = {"orchestrator", "network", "monitor"}
 
@@ -174,7 +174,6 @@ def test_another_worker_takes_over_the_node_and_no_container_restarts(site: Site
     working.replaced(site, "worker", killed)
 
 
-@pytest.mark.long
 def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_path: Path) -> None:
     pytest.importorskip("libp2p")
     with ending(Stock(tmp_path / "home", {"DMS_P2P": "", "DMS_P2P_MDNS": "off"})) as stock:
@@ -193,7 +192,6 @@ def test_one_worker_hosts_libp2p_once_it_is_needed_and_another_takes_over(tmp_pa
         wait_for(lambda: hosts() == workers, timeout_s=120, what="the next host")
 
 
-@pytest.mark.long
 def test_stock_processes_know_their_node_on_a_site_of_two_machines() -> None:
     require("bwrap")
     with machines({"DMS_ONBOARD_MIN_SHARE_PERCENT": "1"}) as site:

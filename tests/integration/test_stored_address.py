@@ -15,7 +15,7 @@ from tests.support.services import free_port, wait_for
 from tests.support.site import Site, running_site
 from tests.support.tls_proxy import TlsProxy
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 SET = "/dms/site/settings/set"
 
 

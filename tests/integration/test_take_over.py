@@ -269,7 +269,6 @@ def test_a_front_keeps_name_and_ports_through_an_update_and_its_own_death(shop: 
     assert shop.fronts() == []
 
 
-@pytest.mark.long
 def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(shop: Shop):
     shop.ports, check = PORTS[:1], CHECK | {"retries": 1, "on_unhealthy": "keep"}
     shop.deploy(web=web("v1", replicas=3, healthcheck=check), proxy=proxy())
@@ -292,7 +291,6 @@ def test_a_front_balances_among_the_healthy_copies_and_each_keeps_its_own_name(s
     assert set(seen) == {"v1", "v2"}, seen
 
 
-@pytest.mark.long
 def test_nginx_follows_a_service_that_gets_a_front_and_loses_it(shop: Shop):
     shop.deploy(web=web("v1"), proxy=proxy())
     shop.site.until(lambda: version_at(shop.inner("proxy")) == "v1", "the first answer")
@@ -332,7 +330,6 @@ def test_a_take_over_is_mended_after_a_worker_died_in_it_and_the_addresses_were_
     assert shop.row("web").priv_addr == new.priv_addr
 
 
-@pytest.mark.long
 def test_a_first_copy_that_restarts_gets_its_address_back_from_the_front(shop: Shop):
     shop.deploy(web=web("v1", healthcheck=CHECK), proxy=proxy())
     shop.apply(web=web("v1", replicas=2, healthcheck=CHECK), proxy=proxy())
@@ -362,7 +359,6 @@ def test_an_unnamed_volume_has_one_writer(shop: Shop):
     assert new.gap == "only one instance may write to its volume"
 
 
-@pytest.mark.long
 def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Shop, monkeypatch):
     def as_before(self: Networks, label: str, *more: object) -> None:
         did = shop.site.node.identity.did
@@ -378,7 +374,6 @@ def test_in_a_network_of_an_earlier_release_the_old_instance_ends_first(shop: Sh
     assert version_at(shop.inner("proxy")) == "v2"
 
 
-@pytest.mark.long
 def test_copies_run_without_a_front_where_the_kernel_has_none(shop: Shop, monkeypatch):
     monkeypatch.setattr(tool, "PROBE", [("balance", ["no address"])])
     shop.ports = PORTS[:1]

@@ -37,7 +37,7 @@ class Place:
     processes: Callable[[], str]
 
 
-@pytest.fixture(params=["docker", "bwrap", pytest.param("unshare", marks=pytest.mark.long)])
+@pytest.fixture(params=["docker", "bwrap", "unshare"])
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     if request.param == "docker":
         rig: Rig = request.getfixturevalue("rig")

@@ -21,7 +21,7 @@ from tests.support.services import wait_for
 from tests.support.site import ROOT
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.long, pytest.mark.xdist_group("testbed"), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(400)]
 SERVICE = """\
 version: "V1"
 allocations:

@@ -67,7 +67,6 @@ def test_no_route_leads_out_of_the_namespaces(bare: World) -> None:
     assert not any(line.startswith("default") for line in routes)
 
 
-@pytest.mark.long
 def test_a_container_reaches_machine_lan_and_internet_also_after_restarts() -> None:
     with world("cone") as made:
         (home,) = made.machines

@@ -115,7 +115,6 @@ def test_a_cancelled_copy_and_one_beyond_the_providers_quota_leave_nothing(idle:
     wait_for(lambda: len(ida.get("/volumes/").json()["items"]) == 1, what="the end of its row", timeout_s=90)
 
 
-@pytest.mark.long
 def test_a_copy_between_providers_outlives_the_death_of_each_site_and_of_the_link(
     idle: Bed, tmp_path: Path
 ) -> None:
@@ -137,7 +136,6 @@ def test_a_copy_between_providers_outlives_the_death_of_each_site_and_of_the_lin
     assert equal("hardy", there, third)
 
 
-@pytest.mark.long
 def test_a_volume_goes_from_node_to_node_and_to_another_site_although_a_worker_dies(tmp_path: Path) -> None:
     with made("--nodes", "2", "--workers", "1") as bed:
         (here, there), (worker,) = bed.sites, bed.workers

@@ -77,7 +77,6 @@ def test_a_guest_boots_answers_takes_input_and_powers_off(vm_rig: VmRig, docker_
     watcher.join(10)
 
 
-@pytest.mark.long
 def test_neighbours_reach_ports_of_a_guest_that_its_ensemble_does_not_name(
     vm_rig: VmRig, docker_client: DockerClient
 ) -> None:
@@ -186,7 +185,6 @@ def test_qemu_may_use_kvm_where_the_node_allows_it(vm_rig: VmRig, docker_client:
     assert "kvm support: enabled" in told
 
 
-@pytest.mark.long
 @pytest.mark.timeout(400)
 def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmRig) -> None:
     """An emulated processor keeps the code that it has translated, and each boot adds some."""
@@ -202,7 +200,6 @@ def test_the_emulator_stays_within_its_memory_when_the_guest_reboots(vm_rig: VmR
             vm_rig.vm.open_terminal(name, Command(argv=("reboot", "-f")))
 
 
-@pytest.mark.long
 def test_the_probe_of_kvm_says_whether_a_system_boots(guest_files: Path) -> None:
     """Some devices open and make guests that get nowhere; there, QEMU waits without a word."""
     require("kvm")

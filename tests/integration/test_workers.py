@@ -88,7 +88,6 @@ def allocation(site: Machines, deployment: str) -> dict[str, Any]:
     return dict(found)
 
 
-@pytest.mark.long
 def test_each_machine_has_a_key_of_its_own_and_measures_itself(site: Machines) -> None:
     nodes = site.host.json("get", "nodes")["items"]
     assert {node["name"] for node in nodes} >= {"two", "three"}
@@ -196,7 +195,6 @@ def samples(site: Machines, key: str) -> list[Any]:
     return list(answer.json()["items"])
 
 
-@pytest.mark.long
 def test_a_killed_worker_is_lost_and_right_after_its_return(site: Machines) -> None:
     made = deployed(site, "goes-on", "two", "process")
     site.kill("two")
@@ -224,7 +222,6 @@ def test_a_killed_worker_is_lost_and_right_after_its_return(site: Machines) -> N
     site.host.cli("shutdown", made["id"], "--wait")
 
 
-@pytest.mark.long
 def test_what_ended_while_its_node_was_lost_is_noted_at_its_return(site: Machines) -> None:
     made = deployed(site, "ends", "two")
     site.kill("two")
@@ -247,7 +244,6 @@ def remove_containers(allocation_id: str) -> None:
     engine.close()
 
 
-@pytest.mark.long
 def test_who_stops_is_offline_and_comes_back(site: Machines) -> None:
     site.workers["three"].cli("down")
     assert site.node("three")["state"] == "offline"
@@ -255,7 +251,6 @@ def test_who_stops_is_offline_and_comes_back(site: Machines) -> None:
     site.reached("three", "ready")
 
 
-@pytest.mark.long
 def test_another_release_is_refused_politely(site: Machines) -> None:
     release = site.node("two")["release"]
     host = next(
@@ -290,7 +285,6 @@ def test_an_invitation_is_used_once_and_no_home_is_two_nodes(site: Machines) -> 
     assert "runs in" in own.stderr
 
 
-@pytest.mark.long
 def test_a_machine_leaves(site: Machines) -> None:
     made = deployed(site, "stays", "three", "process")
     busy = site.workers["three"].cli("worker", "leave", check=False)

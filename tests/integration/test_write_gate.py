@@ -18,8 +18,6 @@ from dmsweb.database.sqlite.base import DatabaseWrapper
 from dmsweb.database.sqlite.gate import Gate, GateTimeout, Turnstile
 from tests.support.services import wait_for
 
-pytestmark = pytest.mark.long
-
 
 def wrapper(path: Path | str, timeout_s: float = 30.0) -> DatabaseWrapper:
     """Return a connection to `path` outside Django's registry."""

@@ -15,8 +15,6 @@ from node.actors.rules.envelope import Envelope
 from node.actors.rules.handle import EMPTY, Handle
 from tests.interop.conftest import Speak
 
-pytestmark = pytest.mark.long
-
 COUNT = 10_000
 MAX_BYTES = 1 << 20
 PIECES = [

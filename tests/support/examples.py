@@ -1,4 +1,4 @@
-"""How many examples a property test tries: all of them in the long run, a part of them otherwise."""
+"""How many examples a property test tries: all of them in `.ci/release`, a fifth in `./dms test`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,11 @@ from dmsweb.launch.testing.run import LONG_VARIABLE
 PART = 5
 
 
+def tries_all() -> bool:
+    """Say whether this is a part of `.ci/release`, or `./dms test --long`."""
+    return bool(os.environ.get(LONG_VARIABLE))
+
+
 def examples(count: int) -> int:
-    """Return `count` if the long tests run (`./dms test --long`), else a fifth of it."""
-    return count if os.environ.get(LONG_VARIABLE) else max(1, count // PART)
+    """Return `count` if this run tries all, else a fifth of it."""
+    return count if tries_all() else max(1, count // PART)

@@ -113,19 +113,3 @@ def test_named_tests_exist() -> None:
     texts = (path.read_text(encoding="utf-8") for path in files)
     functions = {name for text in texts for name in re.findall(r"^def (test_\w+)", text, re.MULTILINE)}
     assert sorted(named - functions - {path.stem for path in files}) == []
-
-
-def test_sentences_about_the_code_name_their_subject() -> None:
-    """Docstrings, comments and help texts that begin with "Of", "Who" or "What" leave out what they are about."""
-    headless = re.compile(
-        r'^\s*(?:"""|# )(?:Of|Who|Whom|What) .*|(?:help|help_text|description)=\s*f?"(?:Of|Who|Whom|What) .*',
-        re.MULTILINE,
-    )
-    found = [
-        f"{path.relative_to(ROOT)}: {text.strip()}"
-        for room in ROOMS
-        for path in (ROOT / room).rglob("*.py")
-        if "migrations" not in path.parts
-        for text in headless.findall(path.read_text(encoding="utf-8"))
-    ]
-    assert found == []

@@ -241,7 +241,7 @@ def doctor(session: Session) -> None:
 
 @verb(
     "test",
-    help="Install what the tests need, and run them. Further arguments go to pytest.",
+    help="Install what the tests need, and run those for every change. Further arguments go to pytest.",
     context_settings={"ignore_unknown_options": True},
 )
 @click.option(
@@ -251,19 +251,37 @@ def doctor(session: Session) -> None:
     show_default=True,
     help="Database of the tests; all: PostgreSQL, then SQLite.",
 )
-@click.option("--long", is_flag=True, help="Also run the tests that take long, as before a release.")
+@click.option("--long", is_flag=True, help="Let property tests try all their examples.")
+@click.option(
+    "--part",
+    "names",
+    multiple=True,
+    help="Run this part of tests/parts.toml instead, with its own database and engine; all: each of them.",
+)
 @click.option(
     "--engine",
     type=click.Choice(["docker-28", "podman"]),
     help="Container engine to fetch and start for the tests, as root. Default: that of the machine.",
 )
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def test(session: Session, database: str, long: bool, engine: str | None, arguments: tuple[str, ...]) -> None:
+def test(
+    session: Session,
+    database: str,
+    long: bool,
+    names: tuple[str, ...],
+    engine: str | None,
+    arguments: tuple[str, ...],
+) -> None:
     """Run pytest and exit with its exit code."""
+    from dmsweb.launch.testing.parts import parts
+    from dmsweb.launch.testing.release import run_parts
     from dmsweb.launch.testing.run import databases, run_tests, set_up
 
     _checkout_only()
+    chosen = parts().named(names)
     set_up()
+    if chosen:
+        session.exit(run_parts(chosen, arguments))
     session.exit(run_tests(arguments, databases(database), long=long, engine=engine))
 
 

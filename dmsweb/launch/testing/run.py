@@ -20,6 +20,7 @@ from dmsweb.launch.optional import network_ensure
 from dmsweb.launch.testing import packages
 from dmsweb.launch.testing.engine import docker_engine
 from dmsweb.launch.testing.newer.running import newer_engine
+from dmsweb.launch.testing.parts import GUARDS, QUICK, TESTS
 
 WORKERS_MAX = 4
 NOTHING_TO_RUN = 5
@@ -41,38 +42,45 @@ def run_tests(
 ) -> int:
     """Run pytest with `arguments` on each database, until a run fails; return the exit code.
 
-    The last line of the output is pytest's summary. On PostgreSQL only tests run that use the database of their
-    process. `long`: run the long tests, too, and try all examples. `engine`: the newer container engine that the
-    tests use instead of the machine's.
+    Unless the arguments choose tests, the guards run first, and then the other tests for every change. The last line of
+    the output is pytest's summary. On PostgreSQL only tests run that use the database of their process. `long`:
+    property tests try all their examples. `engine`: the newer container engine to use instead of the machine's.
     """
     if long:
         os.environ[LONG_VARIABLE] = "1"
     folder = Path(tempfile.mkdtemp(prefix="dms-tests-"))
-    code = 0
     try:
         with _newer(engine) if engine else docker_engine(folder):
             for name in on:
-                _say(f"== tests on {name}")
                 with _database(name) as environment:
-                    if not _chosen(arguments):
-                        _compile_tests(environment)
-                    done = subprocess.run(
-                        command(arguments, long=long), cwd=ROOT, env=environment, check=False
-                    )
+                    code = _run_on(name, arguments, environment)
                 # Exit code 5 means that none of the selected tests uses this database.
-                code = 0 if done.returncode == NOTHING_TO_RUN and len(on) > 1 else done.returncode
-                if code:
-                    break
-        return code
+                if code and (code != NOTHING_TO_RUN or len(on) == 1):
+                    return code
+        return 0
     finally:
         if not os.environ.get("DMS_KEEP_TEST_HOME"):
             shutil.rmtree(folder, ignore_errors=True)
 
 
+def _run_on(database: str, arguments: Sequence[str], environment: Mapping[str, str]) -> int:
+    def pytest(what: str, *more: str) -> int:
+        say(f"== {what} on {database}")
+        return subprocess.run(command([*more, *arguments]), cwd=ROOT, env=environment, check=False).returncode
+
+    if _chosen(arguments):
+        return pytest("tests")
+    _compile_tests(environment)
+    # The guards say nothing about a database.
+    if database == "sqlite" and (code := pytest("guards", f"--part={GUARDS}")):
+        return code
+    return pytest("unit tests and real things", f"--part={QUICK}")
+
+
 @contextmanager
 def _newer(name: str) -> Iterator[None]:
     with newer_engine(name) as engine, engine.entered():
-        _say(f"== engine: {name}")
+        say(f"== engine: {name}")
         yield
 
 
@@ -100,11 +108,15 @@ def _compile_tests(environment: Mapping[str, str]) -> None:
 
 
 def _chosen(arguments: Sequence[str]) -> bool:
-    """Say whether the arguments choose tests, by a path or an expression."""
-    return any(argument.startswith(("-m", "-k", "tests")) for argument in arguments)
+    """Say whether the arguments choose tests, by a path, an expression or a part."""
+    return any(
+        argument.startswith(("-m", "-k", "--part", "--lf", "tests", "./tests", str(TESTS)))
+        for argument in arguments
+    )
 
 
-def _say(text: str) -> None:
+def say(text: str) -> None:
+    """Tell the person who waits what happens now."""
     print(text, file=sys.stderr, flush=True)  # noqa: T201
 
 
@@ -118,27 +130,17 @@ def set_up() -> None:
     set_up_checks()
     packages.install()
     network_ensure(Path(sys.prefix), ROOT)
-    assets(lambda text: print(text, file=sys.stderr, flush=True))  # noqa: T201
+    assets(say)
 
 
-def command(arguments: Sequence[str], *, long: bool = False) -> list[str]:
-    """Return pytest's command line. It uses several processes, and keeps modules with expensive fixtures together.
+def command(arguments: Sequence[str]) -> list[str]:
+    """Return pytest's command line. Its processes get groups of tests in the order of `tests.support.selection`.
 
-    There is one process more than processors, because many tests wait. The long tests are left out unless they are
-    asked for, by `long`, a path or an expression.
+    There is one process more than processors, because many tests wait.
     """
-    spread = ["--dist", "loadgroup"]
+    spread = ["--dist", "loadgroup", "--no-loadscope-reorder"]
     if any(argument.startswith(("-p no:xdist", "--pdb")) for argument in arguments):
         spread = []
     elif not any(argument.startswith(("-n", "--numprocesses")) for argument in arguments):
         spread = ["-n", str(min(WORKERS_MAX, (os.cpu_count() or 1) + 1)), *spread]
-    chosen = long or any(argument.startswith(("-m", "tests")) for argument in arguments)
-    return [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-q",
-        *spread,
-        *([] if chosen else ["-m", "not long"]),
-        *arguments,
-    ]
+    return [sys.executable, "-m", "pytest", "-q", *spread, *arguments]

@@ -32,7 +32,7 @@ class Runner:
         DiscoverRunner.add_arguments(parser)
 
     def run_tests(self, labels: Sequence[str]) -> int:
-        """Run the tests that the labels name, or all but the long ones; return 0 if they pass."""
+        """Run the tests that the labels name, or those of `./dms test`; return 0 if they pass."""
         if INSTALLED:
             raise CommandError("the package has no tests: clone the repository, and run them there")
         if not all(map(find_spec, NEEDED)):

@@ -20,7 +20,7 @@ from tests.support.services import free_port, wait_for
 from tests.support.site import running_site
 from workers.executors.docker.images.base_files import machine_layer
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 IMAGE = "dms-test/notebook-of-a-day"
 START = b"#!/bin/sh\necho '<h1>A notebook</h1>' > /tmp/index.html\nexec python3 -m http.server -d /tmp 8888\n"
 

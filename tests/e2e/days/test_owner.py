@@ -15,7 +15,7 @@ from tests.e2e.working import deploy, ensemble, reached, shut_down
 from tests.support.engine import client
 from tests.support.site import Site, running_site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
+pytestmark = pytest.mark.timeout(400)
 SERVICE = ensemble("trap exit TERM; sleep 600 & wait") | {"metadata": {"name": "spectra"}}
 
 

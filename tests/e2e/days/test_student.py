@@ -12,7 +12,7 @@ from tests.e2e.browser import Visitor, open_tab, visitor
 from tests.support.require import require
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 SLOW_MS = 180_000
 TOKEN = "the token of the data set"
 SCRIPT = 'mkdir out; echo "$(cat numbers.txt) with ${#DATA_TOKEN} letters" > out/sum.txt\n'

@@ -39,7 +39,6 @@ def test_the_set_up_shows_the_key_once_and_stores_it_encrypted(people, tmp_path)
     assert key not in str([*pages, bytes(row.sealed), *AuditEntry.objects.values()])
 
 
-@pytest.mark.long
 def test_a_repository_that_exists_needs_its_key(people, tmp_path):
     set_up_repository(tmp_path)
     BackupRepository.objects.all().delete()

@@ -80,7 +80,6 @@ def test_a_worker_that_stops_ends_restic_whose_command_line_has_no_key(restic, s
     assert not process.is_running()
 
 
-@pytest.mark.long
 def test_the_lock_of_a_killed_restic_is_removed(restic, saved):
     chunks, process = reading(restic, saved)
     process.send_signal(signal.SIGKILL)

@@ -12,8 +12,6 @@ from node.backup.rules.location import Location
 from tests.support.backups import KEY, S3_KEYS, s3_server, sftp_server
 from workers.backup.access import repository_open
 
-pytestmark = pytest.mark.long
-
 
 def refused(location, **changes):
     with pytest.raises(Refusal) as caught:

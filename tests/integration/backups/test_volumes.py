@@ -67,7 +67,7 @@ def noted(site: Place, name: str) -> int:
     return Snapshot.objects.create(restic_id="0" * 64, root=name, size_bytes=20 * MIB, **place).pk
 
 
-@pytest.mark.parametrize("root", [True, pytest.param(False, marks=pytest.mark.long)])
+@pytest.mark.parametrize("root", [True, False])
 def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
     site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -84,7 +84,6 @@ def test_a_volume_comes_back_in_place_with_its_owners_links_and_odd_names(
     assert not list(backup_folder("restores").iterdir())
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("saves", "restores"), [(True, True), (False, False), (False, True), (True, False)])
 def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
     site: Place, saves: bool, restores: bool, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -102,7 +101,6 @@ def test_a_lost_machine_gets_its_volumes_back_with_or_without_root(
     assert [one.name for one in (tmp_path / "new").iterdir()] == ["data"]
 
 
-@pytest.mark.long
 def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
     site: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,7 +118,6 @@ def test_a_deleted_volume_is_listed_and_comes_back_and_its_mirror_goes(
     assert [(site.folder(name) / "notes").read_text() for name in site.names()] == ["precious"] * 2
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("root", [True, False])
 def test_one_file_comes_back_with_its_owner_and_replaces_nothing_unasked(
     site: Place, root: bool, monkeypatch: pytest.MonkeyPatch
@@ -150,7 +147,6 @@ def test_one_file_comes_back_with_its_owner_and_replaces_nothing_unasked(
     assert "no file" in restored(site, number, File="missing", FileAs="x")[1]
 
 
-@pytest.mark.long
 def test_a_damaged_backup_leaves_the_volume_as_it_is(site: Place, tmp_path: Path) -> None:
     site.volume("data", "old" * MIB)
     number = saved(site, "data")

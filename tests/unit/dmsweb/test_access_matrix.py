@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import copy
 import json
-import os
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -32,10 +31,10 @@ from dmsweb.accounts.invitation.services import invite
 from dmsweb.accounts.services import user_create
 from dmsweb.accounts.token.services import token_create, token_revoke
 from dmsweb.asgi import application
-from dmsweb.launch.testing.run import LONG_VARIABLE
 from dmsweb.sockets.urls import websocket_urlpatterns
 from node.actors import invocation
 from node.actors.registry import REGISTRY
+from tests.support.examples import tries_all
 from tests.support.rows import instance_row
 from tests.unit.dmsweb.access import BEHAVIORS, BODIES, ROUTES, SOCKETS
 from tests.unit.dmsweb.conftest import PASSWORD
@@ -229,11 +228,11 @@ def refused(scene: Scene, who: str, method: str, path: str, body: dict[str, str]
 
 
 def tried(expected: str) -> str:
-    """Return who tries something: everybody in the long run, otherwise nobody above the lowest role that may.
+    """Return who tries something: everybody in `.ci/release`, otherwise nobody above the lowest role that may.
 
     Whoever may more than that role may this, too, and an answer costs most where something is allowed.
     """
-    if os.environ.get(LONG_VARIABLE):
+    if tries_all():
         return "".join(NAMES)
     lowest = next((letter for letter in "vdoA" if letter in expected), "A")
     return "ars" + "vdoA"[: "vdoA".index(lowest) + 1]
@@ -275,22 +274,27 @@ def behavior_outcome(scene: Scene, path: str, letters: str) -> str:
     return found
 
 
-@pytest.mark.sqlite  # what roles say is in no database
-@pytest.mark.django_db(databases="__all__")
-def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> None:
+def test_the_table_has_every_behavior() -> None:
     declared = {entry.path for entry in REGISTRY if not entry.path.startswith("/test/")}
     assert declared - set(BEHAVIORS) == set(), "say in BEHAVIORS who may"
     assert set(BEHAVIORS) - declared == set(), "gone"
-    found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in sorted(declared)}
+
+
+def test_the_table_has_every_route() -> None:
+    assert routes().keys() - ROUTES.keys() == set(), "say in ROUTES who may"
+    assert ROUTES.keys() - routes().keys() == set(), "gone"
+
+
+@pytest.mark.sqlite  # what roles say is in no database
+@pytest.mark.django_db(databases="__all__")
+def test_every_behavior_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> None:
+    found = {path: behavior_outcome(scene, path, tried(BEHAVIORS[path])) for path in sorted(BEHAVIORS)}
     assert wrong(found, BEHAVIORS) == {}
 
 
 @pytest.mark.sqlite  # what roles say is in no database
 @pytest.mark.django_db(databases="__all__")
 def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> None:
-    declared = routes()
-    assert declared.keys() - ROUTES.keys() == set(), "say in ROUTES who may"
-    assert ROUTES.keys() - declared.keys() == set(), "gone"
     found = {
         key: outcome(
             scene,
@@ -299,7 +303,7 @@ def test_every_route_is_allowed_or_refused_as_the_roles_say(scene: Scene) -> Non
             BODIES.get(key, {}),
             tried(ROUTES[key]),
         )
-        for key, (method, _) in sorted(declared.items())
+        for key, (method, _) in sorted(routes().items())
     }
     assert wrong(found, ROUTES) == {}
 

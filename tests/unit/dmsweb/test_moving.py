@@ -140,6 +140,7 @@ def move(aliases: dict[str, str]) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True)
 
 
+@pytest.mark.long
 def test_every_row_of_every_table_arrives_as_it_was_or_nothing_does(aliases):
     event = next(model for model in TABLES if model._meta.label == "node.NodeEvent")
     peer = next(model for model in TABLES if model._meta.label == "node.Peer")

@@ -219,11 +219,11 @@ def test_a_deployer_sees_only_the_signed_contracts_under_which_they_could_deploy
     assert found == [200, 404]
 
 
-@pytest.mark.timeout(600)
-def test_a_month_of_100_000_allocations_needs_the_queries_of_100_and_little_memory(people, lab):
+@pytest.mark.parametrize("many", [2_000, pytest.param(100_000, marks=pytest.mark.long)])
+def test_a_month_of_many_allocations_needs_the_queries_of_100_and_little_memory(people, lab, many):
     browser, found = people.client("alice"), {}
     begin = (timezone.now().replace(day=1) - timedelta(days=1)).replace(day=1)
-    for count in (100, 100_000):
+    for count in (100, many):
         Peer.objects.all().delete()
         site = Partner(people.node)
         rows = (
@@ -242,5 +242,5 @@ def test_a_month_of_100_000_allocations_needs_the_queries_of_100_and_little_memo
         assert row.totals[0]["amount"] == f"{count // 100}.00"
         assert page.context["page"].paginator.count == saved(table).count("sweep-") == count
     assert (row.paper.statement.grouping, len(row.paper.statement.lines)) == ("person", 7)
-    assert found[100_000][0] == found[100][0]
-    assert found[100_000][1] < 5 << 20, found
+    assert found[many][0] == found[100][0]
+    assert found[many][1] < 5 << 20, found

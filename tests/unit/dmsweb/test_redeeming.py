@@ -58,7 +58,7 @@ def listening(key: PrivateKey, tls: Path) -> Iterator[str]:
         try:
             yield f"https://127.0.0.1:{listener.getsockname()[1]}"
         finally:
-            server.should_exit = True
+            server.should_exit = server.force_exit = True  # the client keeps its connection
             thread.join(10)
 
 

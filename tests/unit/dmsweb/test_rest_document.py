@@ -21,13 +21,12 @@ from django.test import Client
 from schemathesis import GenerationMode
 from schemathesis.specs.openapi import checks
 
-from dmsweb.launch.testing.run import LONG_VARIABLE
-from tests.support.examples import examples
+from tests.support.examples import examples, tries_all
 from tests.support.require import ROOT
 from tests.unit.dmsweb.generated import Rows, content_of, rows_of_every_kind, sealed
 from tests.unit.dmsweb.test_access_matrix import undone
 
-pytestmark = [pytest.mark.django_db(databases="__all__"), pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.django_db(databases="__all__")
 DOCUMENT = json.loads((ROOT / "docs" / "openapi.json").read_text(encoding="utf-8"))
 CHECKS = [
     checks.status_code_conformance,
@@ -36,7 +35,6 @@ CHECKS = [
     checks.response_schema_conformance,
 ]
 SEED = int(os.environ.get("DMS_API_SEED", "1"))
-LONG = bool(os.environ.get(LONG_VARIABLE))
 # Values that match their types, and that databases, clocks or encodings cannot hold.
 EDGES: dict[str, list[Any]] = {
     "string": [
@@ -179,6 +177,22 @@ def test_every_operation_answers_a_plain_request_as_documented(judge: Judge, ope
     assert len(done) > len(operations) * 0.6, sorted(judge.statuses)
 
 
+def test_requests_that_once_failed_the_site_are_answered(judge: Judge, operations: list[Any]) -> None:
+    """Generated requests have found these: a huge offset, half of a surrogate pair, and an empty file."""
+    for operation in operations:
+        keys, (query, body) = judge.keys(operation), described(operation)
+        if "offset" in query["properties"]:
+            judge.send(operation, keys, {"offset": 10**30}, None)
+        base = judge.real(operation, least(body))
+        for name in {"Name", "Ensemble", "ensemble", "Offset"} & body.get("properties", {}).keys():
+            for edge in (10**30,) if name == "Offset" else ("\ud800", ""):
+                judge.send(operation, keys, {}, base | {name: edge})
+    assert judge.told() == "", judge.told()
+    assert judge.statuses.total() > 50
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
 def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, operations: list[Any]) -> None:
     asked = []
     for operation in operations:
@@ -192,6 +206,8 @@ def test_no_member_at_the_edge_of_its_type_fails_the_site(judge: Judge, operatio
     assert judge.told() == "", judge.told()
 
 
+@pytest.mark.long
+@pytest.mark.timeout(3600)
 @pytest.mark.parametrize("mode", list(GenerationMode))
 def test_no_generated_request_fails_the_site(
     judge: Judge, operations: list[Any], mode: GenerationMode
@@ -205,7 +221,7 @@ def test_no_generated_request_fails_the_site(
 def _generate(judge: Judge, operation: Any, mode: GenerationMode) -> None:
     @hypothesis.seed(SEED)
     @hypothesis.settings(
-        max_examples=30 if LONG else 2,
+        max_examples=30 if tries_all() else 2,
         database=None,
         phases=[hypothesis.Phase.generate],
         suppress_health_check=list(hypothesis.HealthCheck),

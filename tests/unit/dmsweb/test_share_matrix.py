@@ -204,8 +204,7 @@ def things(people: Any, monkeypatch: pytest.MonkeyPatch) -> Things:
     return Things(people)
 
 
-@pytest.mark.timeout(600)  # it asks every route once for each relation
-@pytest.mark.parametrize("probes_of", [behavior_probes, route_probes])
+@pytest.mark.parametrize("probes_of", [behavior_probes, pytest.param(route_probes, marks=pytest.mark.long)])
 def test_each_relation_reaches_what_its_line_says(things: Things, probes_of: Callable[..., Any]) -> None:
     assert against_the_lines(things, probes_of(things)) == {}, "say in SHARED who may"
 
@@ -223,7 +222,7 @@ def against_the_lines(things: Things, every: dict[str, Probe]) -> dict[str, set[
     return {key: who for key, who in found.items() if who != set(SHARED.get(key, "").split())}
 
 
-@pytest.mark.parametrize("unnamed", [False, True])
+@pytest.mark.parametrize("unnamed", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_volume_on_another_site_has_the_same_lines(things: Things, unnamed: bool) -> None:
     provider = identity_for_peer(Sender().did)
     there = Node.known.create(identity=provider, name="there", peer_id="there", site=provider.did)

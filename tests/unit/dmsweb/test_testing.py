@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import os
+import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 from _pytest.assertion import rewrite
 
 from dmsweb.launch.doctor.check import Check
-from dmsweb.launch.testing import engine, packages
+from dmsweb.launch.testing import engine, packages, run, wording
+from dmsweb.launch.testing.parts import Part
+from dmsweb.launch.testing.release import run_parts
 from dmsweb.launch.testing.run import command, databases
 from tests.support import compiling
 
@@ -17,7 +21,7 @@ from tests.support import compiling
 def test_pytest_runs_in_several_processes_unless_told_otherwise() -> None:
     assert "loadgroup" in command(["tests/unit"])
     assert command(["tests/unit"])[-1] == "tests/unit"
-    assert command(["-n", "2"])[-4:-2] == ["-m", "not long"]
+    assert command(["-n", "2"]).count("-n") == 1
     assert "loadgroup" in command(["-n", "2"])
     assert "loadgroup" not in command(["--pdb"])
 
@@ -29,11 +33,46 @@ def test_groups_are_kept_together(request: pytest.FixtureRequest) -> None:
         assert request.node.nodeid.endswith("@together")
 
 
-def test_long_tests_run_when_they_are_asked_for() -> None:
-    assert command([])[-2:] == ["-m", "not long"]
-    assert "not long" not in command([], long=True)
-    assert "not long" not in command(["tests/unit"])
-    assert command(["-m", "long"])[-2:] == ["-m", "long"]
+@pytest.fixture
+def checkout(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """A folder in which `run_tests` runs pytest. Its one test notes each run, and fails in that of DMS_BAD."""
+    (tmp_path / "conftest.py").write_text("def pytest_addoption(parser):\n    parser.addoption('--part')\n")
+    (tmp_path / "test_one.py").write_text(
+        "import os\n"
+        "def test_one(request):\n"
+        "    print(part := request.config.getoption('part'), file=open('ran', 'a'), flush=True)\n"
+        "    assert part != os.environ['DMS_BAD']\n"
+    )
+    monkeypatch.setattr(run, "ROOT", tmp_path)
+    monkeypatch.setattr(run, "docker_engine", nullcontext)
+    monkeypatch.setattr(run, "_compile_tests", lambda environment: None)
+    monkeypatch.setattr(run, "command", lambda arguments: [sys.executable, "-m", "pytest", *arguments])
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    return tmp_path
+
+
+@pytest.mark.parametrize(("bad", "ran"), [("guards", ["guards"]), ("quick", ["guards", "quick"])])
+def test_a_guard_that_fails_stops_the_run(checkout: Path, monkeypatch, bad: str, ran: list[str]) -> None:
+    monkeypatch.setenv("DMS_BAD", bad)
+    assert run.run_tests([]) == 1
+    assert (checkout / "ran").read_text().split() == ran
+
+
+def test_a_part_that_fails_stops_no_other_and_all_are_in_one_table(
+    checkout: Path, monkeypatch, capsys
+) -> None:
+    monkeypatch.setenv("DMS_BAD", "engine")
+    assert run_parts([Part("engine", "", []), Part("storage", "", [])], []) == 1
+    rows = [line.split() for line in capsys.readouterr().out.splitlines()[1:]]
+    assert [(*row[:4], row[-1]) for row in rows] == [
+        ("engine", "0", "1", "0", "FAILED"),
+        ("storage", "1", "0", "0", "ok"),
+    ]
+
+
+def test_the_linter_finds_a_sentence_without_a_subject() -> None:
+    source = 'x = 1\n\n    # What it holds.\n# Whatever it holds stays.\nf(help="Of the node.")\n'
+    assert [line for line, _ in wording.faults(source)] == [3, 5]
 
 
 def test_all_databases_end_with_that_of_most_sites() -> None:

@@ -60,6 +60,7 @@ def test_the_command_can_be_pasted() -> None:
 
 @pytest.mark.django_db(transaction=True)
 @pytest.mark.timeout(600)  # it takes most migrations back, and applies them again
+@pytest.mark.long
 def test_what_an_earlier_release_allowed_is_for_everybody() -> None:
     def migrated(name: str = "") -> None:
         executor = MigrationExecutor(connection)

@@ -19,6 +19,7 @@ from deployments.engine.advance import deployment_advance
 from deployments.models import Allocation
 from node.outside import OUTSIDE
 from node.pages import live
+from tests.support.examples import examples, tries_all
 from tests.unit.deployments import world
 from tests.unit.workers.crash.life import Life
 from tests.unit.workers.crash.points import given_time, in_memory
@@ -30,7 +31,7 @@ from workers.executors import registry
 
 # Its worlds are copies of a database in memory.
 pytestmark = pytest.mark.sqlite
-LIVES = int(os.environ.get("DMS_CRASH_LIVES", "9"))
+LIVES = int(os.environ.get("DMS_CRASH_LIVES", examples(9)))
 POINTS_MAX = int(os.environ.get("DMS_CRASH_POINTS", "4"))
 SEED = int(os.environ.get("DMS_CRASH_SEED", "0"))
 STEPS = 40
@@ -91,7 +92,8 @@ def test_killed_at_every_step_nothing_acknowledged_is_lost(
             f"\n{LIVES} lives of {STEPS} steps, killed {hit.total()} times in {len(seen)} situations, "
             f"just after {told}"
         )
-    assert set(hit) == KINDS
+    # One life does not meet every kind of moment.
+    assert set(hit) == KINDS if tries_all() else set(hit) >= {"a commit", "a start", "a stop"}
 
 
 @pytest.mark.django_db(transaction=True)

@@ -19,7 +19,7 @@ from deployments.cost.selectors import spent
 from deployments.cost.services import meter, statements
 from deployments.models import Allocation, Charge, Statement
 from node.models import Peer
-from tests.support.examples import examples
+from tests.support.examples import tries_all
 from tests.unit.deployments import world
 from tests.unit.deployments.cost.books import DAY, Partner
 from tests.unit.deployments.played_site import CHANGING, reports, running, take_work
@@ -105,7 +105,7 @@ def test_no_second_is_charged_twice_or_lost(machine, here, there):
     assert Allocation.objects.count() == 4
     begin = machine.true
 
-    @settings(max_examples=examples(500), deadline=None)
+    @settings(max_examples=500 if tries_all() else 25, deadline=None)
     @given(st.lists(STEP, min_size=4, max_size=10))
     def check(steps):
         events = [event for step in steps for event in step]

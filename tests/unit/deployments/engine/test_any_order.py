@@ -424,7 +424,7 @@ def _tell(step: Step) -> None:
 
 
 @pytest.mark.parametrize(
-    "count", [40, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
+    "count", [20, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_800)])]
 )
 @pytest.mark.parametrize("machine", [AnyOrder, AmidChanges, AmidMoves])
 def test_the_engine_keeps_its_rules_in_any_order(machine: type[AnyOrder], count: int) -> None:

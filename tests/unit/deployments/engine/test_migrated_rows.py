@@ -283,6 +283,7 @@ def earlier_tables() -> Iterator[Apps]:
 
 @pytest.mark.timeout(600)
 @pytest.mark.django_db(transaction=True)
+@pytest.mark.long
 def test_the_engine_goes_on_from_every_state_of_the_earlier_release(subtests: pytest.Subtests) -> None:
     here, far, owner = make_node(), make_node(), make_owner()
     Node.objects.filter(pk=far.pk).update(site=FAR)

@@ -112,6 +112,7 @@ def listen(site: House, hooks: Webhooks) -> dict[str, str]:
     return secrets
 
 
+@pytest.mark.long
 def test_each_kind_reaches_servers_that_were_down_and_a_repeat_has_the_same_id(
     site: House, settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -68,6 +68,7 @@ def test_who_is_banned_is_neither_dialled_nor_greeted(tmp_path, monkeypatch):
         assert banned.peer_id not in host.met_with
 
 
+@pytest.mark.long
 def test_a_banned_site_that_is_started_again_is_held_to_be_there_and_not_asked_for_its_table(
     tmp_path, monkeypatch
 ):

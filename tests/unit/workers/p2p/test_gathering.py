@@ -43,6 +43,7 @@ def asked(key: PrivateKey, host: str, timeout_s: float = 20.0) -> bytes:
     )
 
 
+@pytest.mark.long
 def test_a_broadcast_shows_what_each_site_answers_and_who_it_is() -> None:
     with house() as home, running() as make:
         user = Sender().trusted().key

@@ -290,6 +290,7 @@ def test_that_a_message_is_here_already_is_told_of_large_ones_alone(monkeypatch)
         assert set(told) == {large}
 
 
+@pytest.mark.long
 def test_who_answers_a_hello_and_passes_on_messages_is_credited():
     with running() as make:
         here = make()
@@ -420,6 +421,7 @@ def test_of_many_known_sites_those_that_are_connected_are_kept_and_the_others_ar
         assert set(made[2]._wanted) == {first.peer_id}
 
 
+@pytest.mark.long
 def test_many_that_are_silent_keep_nobody_from_being_dialled(monkeypatch):
     many = replace(NUMBERS, p2p_dial_timeout_s=120.0, p2p_redials_at_once=128, p2p_wanted_look_s=0.2)
     monkeypatch.setattr(dialer, "NUMBERS", many)
@@ -451,6 +453,7 @@ def test_a_host_that_is_stopped_under_load_ends_without_a_fault():
         ]
 
 
+@pytest.mark.long
 def test_hosts_of_one_local_network_find_each_other():
     require("root")
     require("ip")
@@ -487,6 +490,7 @@ def all_hold(hosts, of, state, timeout_s):
     wait_for(lambda: all(states(host).get(of.peer_id) == state for host in hosts), timeout_s=timeout_s)
 
 
+@pytest.mark.long
 def test_members_find_each_other_by_one_address_and_say_who_is_suspected_and_gone(monkeypatch):
     monkeypatch.setattr(members.Members, "goodbye", silent)
     with running() as make:

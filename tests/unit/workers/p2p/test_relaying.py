@@ -109,6 +109,7 @@ def test_nobody_carries_for_strangers_nor_when_told_not_to() -> None:
         assert there.peer_id not in here.peers()
 
 
+@pytest.mark.long
 def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
     with running() as make:
         relay = make()
@@ -125,6 +126,7 @@ def test_the_way_without_a_relay_is_taken_when_there_is_one() -> None:
         wait_for(partial(straight, here, there), what="gossip over the new way")
 
 
+@pytest.mark.long
 def test_a_way_through_the_relay_that_the_other_opens_during_the_change_ends_too(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,0 +1,20 @@
+"""Many starts at once on the real engine."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.integration.docker_rig import Rig
+from workers.executors.base import State
+
+
+def test_fifty_starts_from_eight_threads(rig: Rig) -> None:
+    requests = [rig.request("sleep", "600", dns_name=f"a{n}") for n in range(50)]
+    rig.docker.start(requests[0])
+    with ThreadPoolExecutor(8) as pool:
+        found = list(pool.map(rig.docker.start, requests))
+    assert {execution.state for execution in found} == {State.RUNNING}
+    assert len({execution.priv_addr for execution in found}) == 50
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda request: rig.docker.remove(request.execution_id), requests))
+    assert rig.docker.executions(rig.node) == []
