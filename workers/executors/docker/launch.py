@@ -20,10 +20,10 @@ from node.machine.rules.gpus import vendor_name
 from node.machine.rules.instances import public_id
 from workers.executors.base import LABEL, NOTES, Cause, ExecutionRequest, ExecutorError, Inside
 from workers.executors.docker import nvidia
-from workers.executors.docker.doubles import is_ambiguous
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.gpu import engine_gives, gpu_options_on
 from workers.executors.docker.images.platforms import chosen, inspected
+from workers.executors.docker.names.doubles import is_ambiguous
 from workers.executors.docker.network import Networks
 from workers.executors.docker.rules import container as provision
 from workers.executors.docker.rules.limits import notes, refused, without

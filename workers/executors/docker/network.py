@@ -23,9 +23,9 @@ from docker.errors import APIError, NotFound
 from docker.types import IPAMConfig, IPAMPool
 
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.doubles import keep_one, network_inspect, network_remove
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.firewall.bridges import latch
+from workers.executors.docker.names.doubles import keep_one, network_inspect, network_remove
 from workers.executors.docker.names.routes import needed_here
 from workers.executors.docker.names.subnets import POOL_VARIABLE, Subnets, halves
 

@@ -17,11 +17,11 @@ from docker.errors import ImageNotFound, NotFound
 from capabilities.rules.numbers import NUMBERS
 from node.firewall.rules.egress import Proof
 from workers.executors.base import Cause, ExecutorError
-from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall.table import Table
 from workers.executors.docker.firewall.watchman import IMAGE, document
 from workers.executors.docker.images import base
+from workers.executors.docker.names.doubles import network_inspect
 from workers.executors.docker.network import PROOF, Networks, locked, network_name
 from workers.executors.docker.rules.container import container_name
 

@@ -12,11 +12,11 @@ from docker.errors import NotFound
 
 from node.firewall.rules.egress import Egress, Reach
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.firewall import bridges, rules
 from workers.executors.docker.firewall.files import Files, Loaded
 from workers.executors.docker.firewall.watchman import Watchman
+from workers.executors.docker.names.doubles import network_inspect
 from workers.executors.docker.names.routes import RESOLVERS
 from workers.executors.docker.names.subnets import of_machine
 from workers.executors.docker.network import NETWORK, PROOF, Networks, is_guarded, locked

@@ -11,9 +11,9 @@ from typing import Any
 from docker.errors import NotFound
 
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.doubles import network_inspect
 from workers.executors.docker.engine import Engine
 from workers.executors.docker.names.book import Book, Entry, Page
+from workers.executors.docker.names.doubles import network_inspect
 from workers.executors.docker.names.parts import Parts, Place
 from workers.executors.docker.names.separate import Bridge
 from workers.executors.docker.names.subnets import halves, subnets_of

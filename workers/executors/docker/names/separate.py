@@ -17,9 +17,9 @@ from docker.types import IPAMPool
 
 from deployments.ensemble.members.networks import Network
 from workers.executors.base import LABEL, Cause, ExecutorError
-from workers.executors.docker.doubles import keep_one
 from workers.executors.docker.engine import Engine, words
 from workers.executors.docker.names import routes
+from workers.executors.docker.names.doubles import keep_one
 from workers.executors.docker.names.subnets import subnets_of
 from workers.executors.docker.network import NETWORK, RANGE, SUBNET_TAKEN, Networks, network_name
 

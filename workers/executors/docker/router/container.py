@@ -17,10 +17,10 @@ from docker.types import IPAMConfig, IPAMPool
 
 from capabilities.rules.numbers import NUMBERS
 from workers.executors.base import EXECUTOR, LABEL
-from workers.executors.docker.doubles import keep_one, network_remove
 from workers.executors.docker.engine import Engine, unreachable, words
 from workers.executors.docker.hijack import hijacked
 from workers.executors.docker.images.programs import ProgramImage, located
+from workers.executors.docker.names.doubles import keep_one, network_remove
 from workers.executors.docker.names.subnets import POOL_PREFIX, free_subnet, of_machine, own_pool, subnets_of
 from workers.executors.docker.router.rules.layout import Attachment
 from workers.executors.docker.router.rules.settings import Status, status_of
