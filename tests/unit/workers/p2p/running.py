@@ -8,7 +8,7 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -253,8 +253,10 @@ def running(**changes: Any) -> Iterator[Callable[..., Running]]:
         try:
             yield make
         finally:
-            for host in made:
-                host.stop()
+            # Each of them, also after one has failed to stop: it would dial in the middle of other tests.
+            with ExitStack() as stops:
+                for host in reversed(made):
+                    stops.callback(host.stop)
 
 
 @contextmanager

@@ -169,7 +169,7 @@ def test_gossip_goes_on_if_a_host_learns_of_a_lost_connection_only_after_the_nex
                 await trio.sleep(0.05)
             await delayed.send(peer)
 
-        async with trio.open_nursery() as tasks:
+        async with losses, trio.open_nursery() as tasks:
             tasks.start_soon(handle_losses, self)
             async for peer in losses:
                 tasks.start_soon(pass_on, peer)
