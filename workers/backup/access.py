@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from django.conf import settings
@@ -65,25 +64,9 @@ def compared(restic: Restic) -> tuple[list[Stored], list[str]]:
 def scratch(name: str) -> Iterator[Path]:
     """Yield an empty private folder for one user at a time. It also deletes what a killed worker has left there."""
     folder = backup_folder(name)
-    remove_restored(folder)
+    remove_folder(folder)
     folder.mkdir(mode=0o700, parents=True)
     try:
         yield folder
     finally:
-        remove_restored(folder)
-
-
-def remove_restored(folder: Path) -> None:
-    """Delete a folder with restored files. They have the modes of workloads, which may keep a site without root out."""
-    if remove_folder(folder):
-        _open_up(folder)
-        for above, names, _ in os.walk(folder):
-            for name in names:
-                _open_up(Path(above, name))
         remove_folder(folder)
-
-
-def _open_up(folder: Path) -> None:
-    with suppress(OSError):  # that of another user stays, and the rest is deleted
-        if not folder.is_symlink():
-            folder.chmod(0o700)

@@ -13,9 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.require import require
-from workers.backup.access import remove_restored
 from workers.executors.base import Cause, ExecutorError
-from workers.volume.folders import mounts, named_folder, owner_folder, used_bytes
+from workers.volume.folders import mounts, named_folder, owner_folder, remove_folder, used_bytes
 
 OWNER = "did:key:owner"
 
@@ -48,7 +47,7 @@ def test_a_site_without_root_mounts_a_volume_that_a_database_has_closed() -> Non
             os.seteuid(0)
 
 
-def test_a_site_without_root_deletes_restored_folders_of_any_mode_and_follows_no_link() -> None:
+def test_a_site_without_root_deletes_folders_of_any_mode_and_follows_no_link() -> None:
     require("root")
     with tempfile.TemporaryDirectory() as home:
         Path(home).chmod(0o777)
@@ -60,7 +59,7 @@ def test_a_site_without_root_deletes_restored_folders_of_any_mode_and_follows_no
             (restored / "closed" / "read-only" / "link").symlink_to(other)
             for path, mode in (("closed/read-only", 0o500), ("closed", 0), ("", 0)):
                 (restored / path).chmod(mode)
-            remove_restored(restored)
+            remove_folder(restored)
         finally:
             os.seteuid(0)
         assert (list(Path(home).iterdir()), stat.S_IMODE(other.stat().st_mode)) == ([other], 0o500)

@@ -25,7 +25,7 @@ from node.models import Volume
 from node.workers.locks import locked_if_free
 from node.workers.stopping import leave_if_stopping
 from workers.allocation.terminals import AllocationTerminals
-from workers.backup.access import backup_folder, remove_restored, site_restic
+from workers.backup.access import backup_folder, site_restic
 from workers.backup.restic import Restic, lines_of
 from workers.backup.volumes import owners
 from workers.backup.volumes.mirror import room_here
@@ -48,7 +48,7 @@ class Fetched:
         top, listed = owners.top_of(snapshot.root), place / owners.OWNERS
         self.folder = place / "snapshot" / top[1:]
         if not listed.exists():
-            remove_restored(place)
+            remove_folder(place)
             place.mkdir(mode=0o700, parents=True)
             restic.restore(snapshot.restic_id, place / "snapshot")
             found = self._owners_of(restic, snapshot, top)
@@ -79,7 +79,7 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
     place = folder.with_name(f".restoring-{folder.name}")
     # Without root, a folder of another user can be renamed only within its own folder.
     whole = folder.with_name(f".restored-{uuid.uuid4().hex}")
-    remove_restored(place)
+    remove_folder(place)
     try:
         fetched = Fetched(restic, snapshot, place)
         if not fetched.owners:
@@ -101,7 +101,7 @@ def snapshot_restore(restic: Restic, snapshot: Snapshot, folder: Path) -> None:
             "not_restored", f"the volume {folder.name} was not restored: {fault}", status=409
         ) from None
     finally:
-        remove_restored(place)
+        remove_folder(place)
 
 
 @contextmanager
@@ -137,7 +137,7 @@ def fetched_forget() -> None:
         }
         for place in places:
             if place.name not in keys:
-                remove_restored(place)
+                remove_folder(place)
 
 
 def entries_in(snapshot: Snapshot, path: str, asker_id: int) -> list[Entry]:
