@@ -9,6 +9,7 @@ from playwright.sync_api import Browser
 
 from tests.e2e.browser import Visitor, chromium, log_in, visitor
 from tests.e2e.working import free_the_disk, leave_nothing, onboard_when_free
+from tests.support.require import require
 from tests.support.site import Site, running_site
 
 QUICK = {
@@ -27,6 +28,7 @@ QUICK = {
 @pytest.fixture(scope="package")
 def shared_site() -> Iterator[Site]:
     """A running site. To start one takes as much processor time as ten tests."""
+    require("docker")
     with running_site(QUICK) as running:
         yield running
 

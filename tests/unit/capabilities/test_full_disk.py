@@ -79,7 +79,8 @@ def test_a_task_that_meets_a_full_disk_logs_no_traceback(caplog: pytest.LogCaptu
         raise full_table()
 
     write.apply()
-    (record,) = [one for one in caplog.records if one.exc_info]
+    # The handlers of signals that earlier tests have connected may log, too.
+    (record,) = [one for one in caplog.records if one.exc_info and one.name == "celery.app.trace"]
     line = document(record)
     assert "the disk that holds " in line["message"]
     assert "Traceback" not in json.dumps(line)
