@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -37,7 +36,7 @@ from tests.support.trees import MIB, described, filled
 from tests.unit.deployments import world
 from workers.allocation.terminals import AllocationTerminals
 from workers.transfer.services import known_folder, known_forget, transfer_work
-from workers.volume.folders import named_folder, owner_folder, seed_of
+from workers.volume.folders import named_folder, owner_folder, remove_folder, seed_of
 from workers.volume.services import Sizes, copy_awaited, volume_remove
 
 KEY = "0" * 32
@@ -93,10 +92,10 @@ class Place:
 @pytest.fixture
 def place(db: None, monkeypatch: pytest.MonkeyPatch) -> Iterator[Place]:
     monkeypatch.setattr(OUTSIDE, "probe", None)
-    shutil.rmtree(volumes := settings.DMS_HOME.path("work", "volumes"), ignore_errors=True)
+    remove_folder(volumes := settings.DMS_HOME.path("work", "volumes"))
     node = world.make_node()
     yield Place(node, *(identity_for_user(user_create(name)) for name in ("alice", "bob")))
-    shutil.rmtree(volumes, ignore_errors=True)
+    remove_folder(volumes)
 
 
 def refused(code: str, place: Place, verb: str, who: Identity | None = None, **payload: Any) -> str:
