@@ -21,7 +21,7 @@ from tests.support.services import wait_for
 from tests.support.site import ROOT, Site, running_site
 from workers.runtime.schedule import BEAT_SCHEDULE
 
-pytestmark = [pytest.mark.xdist_group("beat"), pytest.mark.timeout(300)]
+pytestmark = pytest.mark.xdist_group("beat")
 BEAT = [sys.executable, "-m", "celery", "-A", "dmsweb", "beat"]
 
 

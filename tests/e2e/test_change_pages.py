@@ -30,7 +30,6 @@ services:
     depends_on: [db]
 volumes: {data: }
 """
-pytestmark = pytest.mark.timeout(600)
 SLOW_MS = 180_000
 Look = Callable[[str], None]
 

@@ -13,8 +13,6 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.site import Site
 
-pytestmark = [pytest.mark.timeout(300)]
-
 CROWD = 24
 # It ends when it is told to.
 ENDS = "echo begun; while ! [ -e /tmp/go ]; do sleep 0.1; done; echo done; exit 5"

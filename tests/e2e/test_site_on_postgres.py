@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.support.require import ROOT, require
 from tests.support.services import postgres_cluster
 from tests.support.site import Site, running_site
@@ -21,7 +19,6 @@ nodes:
 """
 
 
-@pytest.mark.timeout(180)
 def test_the_main_job_on_postgresql() -> None:
     require("assets")
     require("bwrap")

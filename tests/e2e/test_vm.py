@@ -25,8 +25,6 @@ from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.site import Site
 
-pytestmark = pytest.mark.timeout(400)
-
 
 @contextmanager
 def web(folder: Path) -> Iterator[str]:

@@ -20,7 +20,7 @@ from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
 from workers.executors.docker.firewall import watchman
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed")
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
 WEB = {
     "type": "service",

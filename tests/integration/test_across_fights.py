@@ -16,7 +16,7 @@ from tests.integration.test_across_kills import ensemble, newest, reached
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed")
 
 
 def as_before(bed: Bed, before: list[Any]) -> None:

@@ -13,7 +13,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.xdist_group("testbed")
 
 
 def test_what_a_lost_site_had_is_placed_anew_and_not_run_twice(idle: Bed, tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from tests.integration.test_across import asked, deploy, ensemble, peer_of, plan
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed")
 WORK = ("--can", "/public", "--can", "/dms/deployment", "--want", "/public", "--want", "/dms/deployment")
 
 

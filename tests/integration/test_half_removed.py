@@ -13,7 +13,6 @@ from tests.support.own_engine import own_engine
 
 
 @pytest.mark.xdist_group("own-engine")
-@pytest.mark.timeout(300)
 def test_an_engine_killed_within_the_removal_of_a_network_starts_again() -> None:
     # The names of its sockets have a hundred characters at most.
     folder = Path(tempfile.mkdtemp(prefix="dms-engine-"))

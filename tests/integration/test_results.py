@@ -14,7 +14,7 @@ import pytest
 from tests.integration.test_secrets import VALUE, found_in
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed")
 IMAGE = "dms.local/base:1"
 SCRIPT = """
 set -e

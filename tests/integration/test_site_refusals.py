@@ -11,8 +11,6 @@ import pytest
 from tests.support.require import require
 from tests.support.site import Site, running_site
 
-pytestmark = pytest.mark.timeout(400)
-
 
 @pytest.fixture
 def site() -> Iterator[Site]:

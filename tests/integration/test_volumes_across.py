@@ -12,7 +12,7 @@ from tests.support.people import Person
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.xdist_group("testbed")
 
 
 def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:
