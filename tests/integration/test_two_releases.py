@@ -74,8 +74,8 @@ def test_each_runs_what_the_other_places(
     # This release meters in both directions, though those before 0.3 sign no statements.
     (line,) = wait_for(lambda: _metered(bed.sites[0], key), what="its line")
     assert line["Given"] == (provider == 0)
-    closed = bed.sites[0].cli("statement", "close", bed.sites[1].did, check=False)
-    assert ("earlier release" in closed.stderr) is (release != V0_3)
+    closed = bed.sites[0].cli("statement", "close", bed.sites[1].did, "--json", check=False)
+    assert ("urn:dms:problem:earlier_release" in closed.stdout) is (release != V0_3)
 
 
 def test_an_update_goes_back_and_replaces_a_whole_part_only_before_release_0_3(
