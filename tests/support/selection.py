@@ -13,6 +13,8 @@ from tests.support import times
 from tests.support.examples import examples, tries_all
 from tests.support.progress import Progress
 
+UNMEASURED_S = 200.0
+
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     runs = (GUARDS, QUICK, *parts().release)
@@ -59,11 +61,14 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Func
 
 
 def slowest_first(items: list[pytest.Function], seconds: dict[str, float]) -> list[pytest.Function]:
-    """Order the groups by the times of their modules, so that no slow one begins when the other workers are done."""
+    """Order the groups by the times of their modules, so that no slow one begins when the other workers are done.
+
+    A module that has not been measured counts as slow.
+    """
     sizes = Counter(item.path for item in items)
     weights: Counter[str] = Counter()
     for item in items:
-        weights[_group(item)] += seconds.get(module_of(item.path), 0.0) / sizes[item.path]
+        weights[_group(item)] += seconds.get(module_of(item.path), UNMEASURED_S) / sizes[item.path]
     return sorted(items, key=lambda item: (-weights[_group(item)], _group(item)))
 
 
