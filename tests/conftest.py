@@ -193,7 +193,7 @@ def postgres_url(postgres_server: str) -> str:
 
 @pytest.fixture
 def postgres_spare_url(postgres_server: str) -> str:
-    """A migrated database for one test that leaves it unusable."""
+    """A migrated database for one test that needs it empty, or leaves it unusable."""
     return _migrated_database(postgres_server)
 
 

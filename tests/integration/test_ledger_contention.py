@@ -47,6 +47,6 @@ def test_twenty_connections_on_postgresql(tmp_path: Path, postgres_url: str) -> 
 
 
 def test_releasing_and_then_committing_does_not_deadlock_on_postgresql(
-    tmp_path: Path, postgres_url: str
+    tmp_path: Path, postgres_spare_url: str
 ) -> None:
-    race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_url)
+    race("tests.integration.release_race", 1, tmp_path, DATABASE_URL=postgres_spare_url)
