@@ -18,7 +18,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from capabilities.rules.product import INSTALLED, ROOT
-from dmsweb.launch.environment import SetUpFault, alone, ending_together, ensure, own_folder, place
+from dmsweb.launch.environment import SetUpFault, alone, ending_together, ensure, own_folder, place, say
 from dmsweb.launch.processes.members import supervised
 
 
@@ -117,13 +117,9 @@ def assets_try() -> None:
     if supervised():
         return  # `./dms up` has done it
     try:
-        assets(_say)
+        assets(say)
     except (SetUpFault, OSError) as fault:
-        _say(str(fault))
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)  # noqa: T201
+        say(str(fault))
 
 
 @contextmanager
@@ -234,4 +230,4 @@ def _done(stamp: Path, content: str) -> None:
 
 
 if __name__ == "__main__":
-    assets(_say)
+    assets(say)

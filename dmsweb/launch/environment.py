@@ -64,7 +64,7 @@ def ensure(folder: Path, checkout: Path, lock: str) -> bool:
         return False
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with alone(folder, _say):
+        with alone(folder, say):
             if not _usable(folder):
                 _create(folder)
             expected = _stamp(checkout, requirements)
@@ -79,13 +79,13 @@ def ensure(folder: Path, checkout: Path, lock: str) -> bool:
 
 
 @contextmanager
-def alone(folder: Path, say: Callable[[str], object]) -> Iterator[None]:
+def alone(folder: Path, tell: Callable[[str], object]) -> Iterator[None]:
     """Install into `folder` alone: a second start says that it waits for the first."""
     with (folder / LOCK).open("w") as guard:
         try:
             fcntl.flock(guard, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(f"waiting for another start, which installs into {folder}")
+            tell(f"waiting for another start, which installs into {folder}")
             fcntl.flock(guard, fcntl.LOCK_EX)
         yield
 
@@ -134,7 +134,7 @@ def _usable(folder: Path) -> bool:
 
 
 def _create(folder: Path) -> None:
-    _say(f"creating the virtual environment {folder}")
+    say(f"creating the virtual environment {folder}")
     _clear(folder)
     (folder / UNFINISHED).touch()
     done = subprocess.run(
@@ -167,7 +167,7 @@ def _clear(folder: Path) -> None:
 
 def _install(folder: Path, checkout: Path, requirements: Path) -> None:
     count = sum(1 for line in requirements.read_text().splitlines() if line[:1].isalnum())
-    _say(f"installing {count} locked packages from {requirements.name}")
+    say(f"installing {count} locked packages from {requirements.name}")
     python = folder / "bin" / "python"
     if not installer.install(python, checkout, requirements, ending_together()):
         _install_with_pip(python, requirements, count)
@@ -218,9 +218,10 @@ def _progress(done: int, total: int, what: str) -> None:
         sys.stderr.write(f"\r\033[K{text}")
         sys.stderr.flush()
     elif total and (done % 10 == 0 or done == total):
-        _say(f"  {done}/{total} {what}")
+        say(f"  {done}/{total} {what}")
 
 
-def _say(text: str) -> None:
+def say(text: str) -> None:
+    """Tell the person who waits what happens now."""
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()

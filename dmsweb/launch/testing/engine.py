@@ -6,12 +6,12 @@ import contextlib
 import os
 import shutil
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 from dmsweb.launch.doctor.containers import engine
+from dmsweb.launch.environment import say
 
 START_TIMEOUT_S = 40.0
 STOP_TIMEOUT_S = 20.0
@@ -30,7 +30,7 @@ def docker_engine(folder: Path) -> Iterator[None]:
             if process:
                 break
         else:
-            _say(f"dockerd does not start, see {folder / 'dockerd.log'}")
+            say(f"dockerd does not start, see {folder / 'dockerd.log'}")
     try:
         yield
     finally:
@@ -43,7 +43,7 @@ def docker_engine(folder: Path) -> Iterator[None]:
 
 
 def _start(program: str, folder: Path) -> subprocess.Popen[bytes] | None:
-    _say("starting a Docker Engine for the tests")
+    say("starting a Docker Engine for the tests")
     with (folder / "dockerd.log").open("ab") as log:
         process = subprocess.Popen(
             [program, "--pidfile", str(folder / "dockerd.pid")],
@@ -60,7 +60,3 @@ def _start(program: str, folder: Path) -> subprocess.Popen[bytes] | None:
     process.kill()
     process.wait()
     return None
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)  # noqa: T201

@@ -10,6 +10,8 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+from dmsweb.launch.environment import say
+
 # The packages for each program (searched on PATH and in the sbin folders) or file.
 WANTED = {
     "dockerd": ("docker.io", "iptables"),
@@ -98,9 +100,9 @@ def _install_from_conda_forge() -> None:
     if not names:
         return
     if not shutil.which("micromamba"):
-        _say(f"without micromamba, the tests that need {', '.join(names)} of conda-forge are skipped")
+        say(f"without micromamba, the tests that need {', '.join(names)} of conda-forge are skipped")
         return
-    _say(f"installing {', '.join(names)} from conda-forge")
+    say(f"installing {', '.join(names)} from conda-forge")
     verb = "install" if CONDA_FORGE.exists() else "create"
     _run(
         ["micromamba", verb, "-y", "-q", "-p", str(CONDA_FORGE), "-c", "conda-forge", *names],
@@ -113,9 +115,9 @@ def _install_from_debian() -> None:
     if not names:
         return
     if os.getuid() != 0 or not shutil.which("apt-get"):
-        _say(f"not installed on this machine: {', '.join(names)} (tests that need them are skipped)")
+        say(f"not installed on this machine: {', '.join(names)} (tests that need them are skipped)")
         return
-    _say(f"installing {', '.join(names)}")
+    say(f"installing {', '.join(names)}")
     environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
     with _services_stay_off():
         _run(["apt-get", "update", "-qq"], environment)
@@ -160,9 +162,5 @@ def _run(command: list[str], environment: dict[str, str]) -> bool:
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
     if done.returncode:
         words = (done.stderr or done.stdout).strip().splitlines()[-2:]
-        _say(f"{' '.join(command[:2])} failed: {' '.join(words)}")
+        say(f"{' '.join(command[:2])} failed: {' '.join(words)}")
     return done.returncode == 0
-
-
-def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)  # noqa: T201

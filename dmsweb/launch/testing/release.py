@@ -10,8 +10,9 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from capabilities.rules.refusal import Refusal
+from dmsweb.launch.environment import say
 from dmsweb.launch.testing.parts import Part
-from dmsweb.launch.testing.run import run_tests, say
+from dmsweb.launch.testing.run import run_tests
 
 ROW = "{:<14}{:>8}{:>8}{:>9}{:>9}  {}"
 

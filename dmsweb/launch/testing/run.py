@@ -15,7 +15,7 @@ from typing import Any
 
 from capabilities.rules.product import ROOT
 from dmsweb.launch.assets import assets
-from dmsweb.launch.environment import ensure
+from dmsweb.launch.environment import ensure, say
 from dmsweb.launch.optional import network_ensure
 from dmsweb.launch.testing import packages
 from dmsweb.launch.testing.engine import docker_engine
@@ -113,11 +113,6 @@ def _chosen(arguments: Sequence[str]) -> bool:
         argument.startswith(("-m", "-k", "--part", "--lf", "tests", "./tests", str(TESTS)))
         for argument in arguments
     )
-
-
-def say(text: str) -> None:
-    """Tell the person who waits what happens now."""
-    print(text, file=sys.stderr, flush=True)  # noqa: T201
 
 
 def set_up_checks() -> None:

@@ -13,8 +13,7 @@ import hashlib
 import json
 import os
 import re
-import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -23,6 +22,7 @@ from typing import Any, Final
 
 from workers.executors.base import Cause, Execution, ExecutorError, State
 from workers.executors.process.shim import boot_id, read_json, start_ticks, write_json
+from workers.volume.folders import remove_folder
 
 NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 
@@ -91,20 +91,7 @@ class Folder:
 
     def remove(self) -> None:
         """Remove the folder with everything that the workload wrote, whatever its permissions."""
-
-        def again(call: Callable[..., Any], path: str, error: object) -> None:
-            try:
-                Path(path).parent.chmod(0o700)
-                if not Path(path).is_symlink():
-                    Path(path).chmod(0o700)
-                call(path)
-            except OSError:
-                return
-
-        for _ in range(2):
-            shutil.rmtree(self.path, onerror=again)
-            if not self.path.exists():
-                return
+        remove_folder(self.path)
 
 
 def shim_alive(status: dict[str, Any]) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import platform
 import shutil
-import subprocess
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -145,8 +144,7 @@ def lacking() -> tuple[str, str]:
 @cache
 def version() -> str:
     """Return the version of QEMU, such as 7.2.22."""
-    done = subprocess.run([emulator(), "--version"], capture_output=True, text=True, timeout=10, check=False)
-    words = done.stdout.partition(" version ")[2].split()
+    words = output_of(emulator(), "--version").partition(" version ")[2].split()
     return words[0].strip("(),") if words else ""
 
 
