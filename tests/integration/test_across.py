@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import docker
-import pytest
 import yaml
 
 from tests.support.remains import routers
@@ -20,7 +19,6 @@ from tests.support.testbed import Bed, BedSite
 from workers.executors.base import EXECUTOR
 from workers.executors.docker.firewall import watchman
 
-pytestmark = pytest.mark.xdist_group("testbed")
 PAGE = "mkdir -p /tmp/w; env | grep DMS_ >/tmp/w/index.html; exec httpd -f -p 80 -h /tmp/w"
 WEB = {
     "type": "service",

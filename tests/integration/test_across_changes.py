@@ -19,7 +19,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 TALKS = WEB["execution"] | {"cmd": ["sh", "-c", "trap exit TERM; echo it runs; sleep 900 & wait"]}
 SERVICE = WEB | {"execution": TALKS}
 REDEPLOY = {"failure_recovery": "redeploy"}

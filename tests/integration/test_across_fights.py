@@ -16,8 +16,6 @@ from tests.integration.test_across_kills import ensemble, newest, reached
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = pytest.mark.xdist_group("testbed")
-
 
 def as_before(bed: Bed, before: list[Any]) -> None:
     wait_for(lambda: [held(site) for site in bed.sites] == before, what="what was before", timeout_s=60)

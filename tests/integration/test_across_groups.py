@@ -15,7 +15,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 CHAIN = """
 name: chain
 services:

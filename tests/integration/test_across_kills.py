@@ -27,7 +27,6 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 from workers.executors.base import LABEL
 
-pytestmark = pytest.mark.xdist_group("testbed")
 PHASES = ("Preparing", "Committing", "Provisioning", "Running", "ShuttingDown")
 WHO = ("orchestrator", "provider", "both", "link")
 # Those that differ most from each other; DMS_KILLS=all makes every one of them.

@@ -5,15 +5,11 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-import pytest
-
 from tests.integration.test_across import WEB, deploy, held, peer_of, shut, status, where, written
 from tests.support.history import runs_on, twice
 from tests.support.services import wait_for
 from tests.support.testbed import Bed
 from workers.executors.base import LABEL
-
-pytestmark = pytest.mark.xdist_group("testbed")
 
 
 def test_what_a_lost_site_had_is_placed_anew_and_not_run_twice(idle: Bed, tmp_path: Path) -> None:

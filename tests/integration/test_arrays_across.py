@@ -14,7 +14,7 @@ from tests.integration.conftest import idles
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(3600)]
+pytestmark = pytest.mark.timeout(3600)
 COUNT = int(os.environ.get("DMS_ARRAY_TASKS", "200"))
 INFO = "/dms/node/deployment/info/array"
 # Each run draws a mark, so a log and a result of two different runs cannot pass for one. The second nine tasks fill

@@ -28,7 +28,7 @@ from tests.integration.test_across_changes import containers, places
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 TICKS = """trap exit TERM; read run _ </proc/uptime
 while :; do read at _ </proc/uptime; echo $run $at >>/data/$FILE; sleep 0.1; done"""
 WHO = ("orchestrator", "provider", "link", "engine")

@@ -195,7 +195,6 @@ def test_on_a_further_node(docker_client: DockerClient, tmp_path: Path) -> None:
             changes_and_goes_back(shop, [store], site.host)
 
 
-@pytest.mark.xdist_group("testbed")
 def test_on_another_site(idle: Bed, tmp_path: Path) -> None:
     one, two, _ = idle.sites
     with ExitStack() as stack:

@@ -7,13 +7,10 @@ import re
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.integration.test_across import asked, deploy, ensemble, peer_of, plan, shut, status, where, written
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = pytest.mark.xdist_group("testbed")
 WORK = ("--can", "/public", "--can", "/dms/deployment", "--want", "/public", "--want", "/dms/deployment")
 
 

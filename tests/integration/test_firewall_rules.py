@@ -13,9 +13,8 @@ from unittest import mock
 import pytest
 
 from tests.integration.test_across import WEB, deploy, peer_of, shut, written
-from tests.integration.test_two_releases import LAST
 from tests.support.namespaces import Namespace
-from tests.support.require import require
+from tests.support.releases import V0_2, source_of
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
@@ -89,8 +88,7 @@ def firewall_becomes(site: BedSite, **wanted: Any) -> None:
 
 
 def test_a_guest_from_before_the_upgrade_goes_on_and_is_named_until_it_starts_again(tmp_path: Path) -> None:
-    source = Path(require("shared"), "released", LAST, "source.tar.gz")
-    with two_sites("--release", f"{source}:1") as older:
+    with two_sites("--release", f"{source_of(V0_2)}:1") as older:
         guest, host = older.sites
         key = deploy(guest, written(tmp_path, on(("web", host))))["id"]
         older.upgrade(host)

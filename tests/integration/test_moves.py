@@ -26,7 +26,7 @@ from tests.support.testbed import Bed, BedSite
 from tests.support.trees import MIB
 from workers.executors.base import LABEL
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 WRITES = (
     "trap 'echo bye >>/data/rows; exit' TERM; echo started >>/own/starts; "
     "while :; do cat /proc/sys/kernel/random/uuid >>/data/rows; sleep 0.3; done"

@@ -9,12 +9,10 @@ import stat
 from pathlib import Path
 
 import httpx
-import pytest
 
 from tests.integration.test_secrets import VALUE, found_in
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = pytest.mark.xdist_group("testbed")
 IMAGE = "dms.local/base:1"
 SCRIPT = """
 set -e

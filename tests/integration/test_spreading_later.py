@@ -15,7 +15,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 PAGE = "mkdir /tmp/w; hostname > /tmp/w/index.html; exec httpd -f -p 8080 -h /tmp/w"
 SERVER = WEB | {"execution": {"type": "docker", "image": "dms.local/base:1", "cmd": ["sh", "-c", PAGE]}}
 

@@ -14,7 +14,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 from tests.support.trees import MIB, described, filled
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 LARGE = 48 * MIB
 
 

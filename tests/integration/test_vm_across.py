@@ -15,7 +15,7 @@ from tests.support.require import require
 from tests.support.services import free_port, wait_for
 from tests.support.testbed import Bed
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 BOOT = "cat /proc/sys/kernel/random/boot_id"
 

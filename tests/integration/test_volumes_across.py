@@ -6,13 +6,9 @@ import json
 import shutil
 from pathlib import Path
 
-import pytest
-
 from tests.support.people import Person
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite
-
-pytestmark = pytest.mark.xdist_group("testbed")
 
 
 def two_people_stay_apart(here: BedSite, there: BedSite, folder: Path) -> tuple[Person, Person]:

@@ -26,7 +26,7 @@ from tests.support.require import require
 from tests.support.services import wait_for
 from tests.support.testbed import Bed, BedSite, made
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 TICKS = "i=0; while :; do echo tick $i; i=$((i+1)); sleep 0.5; done"
 # Shorter than usual, and in the same relation: a loss, a lease and the end of what ran under it.
 QUICK = {"DMS_JOB_LEASE_S": "12", "DMS_SHARE_LOST_S": "27"}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import re
 from fnmatch import fnmatchcase
 
@@ -28,6 +29,12 @@ def test_each_module_belongs_to_a_part():
     assert [module for module in MODULES if parts().subject_of(module) is None] == [], (
         "add it to tests/parts.toml"
     )
+
+
+def test_the_modules_of_the_parts_import_only_what_exists():
+    """Nothing else imports them between two releases, so a name that has gone would show only then."""
+    for module in (one for one in MODULES if not one.startswith(UNIT)):
+        assert importlib.import_module(f"tests.{module.removesuffix('.py').replace('/', '.')}")
 
 
 def test_each_pattern_gives_its_part_a_module():

@@ -14,7 +14,7 @@ from tests.support.services import wait_for
 from tests.support.testbed import made
 from tests.support.trees import described, filled
 
-pytestmark = [pytest.mark.xdist_group("testbed"), pytest.mark.timeout(1500)]
+pytestmark = pytest.mark.timeout(1500)
 KEY = "the key of the repository"
 # Only a pause gives a backup in which the two volumes are at most one step apart.
 COUNTS = "while :; do echo >>/one/steps; echo >>/two/steps; usleep 2000; done"
