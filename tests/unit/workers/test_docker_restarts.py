@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -11,7 +12,7 @@ import pytest
 
 from workers.executors.base import ExecutorError
 from workers.executors.docker import causes
-from workers.executors.docker.causes import asked_to_end, between, engine_began
+from workers.executors.docker.causes import asked_to_end, between, engine_began, start_of
 
 BEGAN = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -69,4 +70,11 @@ def test_behind_a_service_manager_the_first_pid_file_that_exists_names_the_engin
         listener.bind(str(tmp_path / "s"))
         listener.listen()
         began = engine_began(f"unix://{tmp_path}/s")
-    assert began and began.timestamp() == pytest.approx(psutil.Process(1).create_time(), abs=0.01)
+    assert began and abs(began - start_of(psutil.Process(1))) < timedelta(seconds=0.01)
+
+
+def test_the_start_of_a_process_is_known_to_a_tick_of_the_clock() -> None:
+    before = datetime.now(UTC)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
+        started = start_of(psutil.Process(process.pid))
+    assert before - timedelta(seconds=0.02) <= started <= datetime.now(UTC)

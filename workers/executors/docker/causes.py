@@ -18,6 +18,7 @@ import json
 import os
 import socket
 import struct
+import time
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -126,7 +127,16 @@ def asked_to_end(began: datetime, booted: datetime, ended_at: datetime, *, kille
 
 def booted() -> datetime:
     """Return the time at which this machine started."""
-    return datetime.fromtimestamp(psutil.boot_time(), UTC)
+    return datetime.fromtimestamp(time.time() - time.clock_gettime(time.CLOCK_BOOTTIME), UTC)
+
+
+def start_of(process: psutil.Process) -> datetime:
+    """Return when a process started.
+
+    psutil counts from a boot time in whole seconds. Its answer may therefore lie before the start of a container that
+    the engine before this one has started.
+    """
+    return booted() + timedelta(seconds=process.create_time() - psutil.boot_time())
 
 
 def engine_began(address: str) -> datetime | None:
@@ -143,7 +153,7 @@ def engine_began(address: str) -> datetime | None:
             # With socket activation the service manager listens, and the engine's pid file names the engine.
             file = next((one for one in PID_FILES if one.exists()), PID_FILES[0])
             process = psutil.Process(int(file.read_text()))
-        return datetime.fromtimestamp(process.create_time(), UTC)
+        return start_of(process)
     except (psutil.Error, OSError, ValueError):
         return None
 
