@@ -17,7 +17,7 @@ from node.backup.selectors import location_of, repository_get
 from node.backup.snapshots import snapshots_compare
 from node.pages.rules.formats import count
 from workers.backup.restic import Restic
-from workers.volume.folders import remove_folder
+from workers.files.removal import remove_folder
 
 
 def backup_folder(*parts: str) -> Path:

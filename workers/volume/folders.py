@@ -14,7 +14,6 @@ import math
 import os
 import posixpath
 import re
-import shutil
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
@@ -147,31 +146,6 @@ def set_aside(home: Path, folder: str, name: str, new_name: str, replaces: str =
 def seed_of(volume: Path) -> Path:
     """Return the path of the record of the files with which the volume in this folder began."""
     return volume.parent / FILES_VOLUME / "begun" / volume.name
-
-
-def remove_folder(path: Path) -> str:
-    """Delete a folder and its content. Return the first error if something is left, else an empty text."""
-    left = _remove_tree(path)
-    if not left or not os.geteuid():
-        return left
-    # The modes that a workload has given its folders keep a site without root out.
-    _open_up(path)
-    for above, names, _ in os.walk(path):
-        for name in names:
-            _open_up(Path(above, name))
-    return _remove_tree(path)
-
-
-def _open_up(folder: Path) -> None:
-    with suppress(OSError):  # that of another user stays, and the rest is deleted
-        if not folder.is_symlink():
-            folder.chmod(0o700)
-
-
-def _remove_tree(path: Path) -> str:
-    faults: list[str] = []
-    shutil.rmtree(path, onerror=lambda _, where, told: faults.append(f"{where}: {told[1]}"))
-    return faults[0] if path.exists() and faults else ""
 
 
 def used_bytes(

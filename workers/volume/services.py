@@ -42,14 +42,9 @@ from node.volume.services import (
 from node.wake import node_queue
 from workers.executors.base import ExecutorError, Mount
 from workers.executors.registry import executors
+from workers.files.removal import remove_folder
 from workers.runtime.pool import send_once
-from workers.volume.folders import (
-    folder_of,
-    found_folders,
-    remove_folder,
-    set_aside,
-    used_bytes,
-)
+from workers.volume.folders import folder_of, found_folders, set_aside, used_bytes
 
 logger = logging.getLogger(__name__)
 MEASURE = "workers.tasks.volumes.measure"

@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 
 from tests.support.require import require
 from workers.executors.base import Cause, ExecutorError
-from workers.volume.folders import mounts, named_folder, owner_folder, remove_folder, used_bytes
+from workers.files.removal import remove_folder
+from workers.volume.folders import mounts, named_folder, owner_folder, used_bytes
 
 OWNER = "did:key:owner"
 

@@ -23,11 +23,12 @@ from workers.allocation.terminals import AllocationTerminals
 from workers.backup.access import backup_folder
 from workers.backup.volumes import owners
 from workers.browse.unpacker import Room
+from workers.files.removal import remove_folder
 from workers.transfer.ends import Ends
 from workers.transfer.here import program_on
 from workers.transfer.known import Known
 from workers.transfer.passes import Pass, compared
-from workers.volume.folders import remove_folder, used_bytes
+from workers.volume.folders import used_bytes
 
 # Mirrors are deleted while less than this part of the disk is free.
 FREE_PART: Final = 0.25

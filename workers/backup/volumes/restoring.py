@@ -32,11 +32,11 @@ from workers.backup.volumes.mirror import room_here
 from workers.backup.volumes.running import Running
 from workers.browse.tree import Fault
 from workers.executors.base import ExecutorError
+from workers.files.removal import remove_folder
 from workers.transfer.ends import Ends, plain
 from workers.transfer.here import program_on
 from workers.transfer.known import Known
 from workers.transfer.passes import Pass
-from workers.volume.folders import remove_folder
 
 SEND: Final = Command(files="send", argv=("/",))
 

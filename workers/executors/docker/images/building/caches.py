@@ -23,7 +23,8 @@ from typing import Final
 from deployments.formats.bundle import CACHES_VOLUME
 from workers.executors.base import ExecutorError
 from workers.executors.docker import folders as rooted
-from workers.volume.folders import owner_folder, remove_folder, used_bytes
+from workers.files.removal import remove_folder
+from workers.volume.folders import owner_folder, used_bytes
 
 logger = logging.getLogger(__name__)
 FILES, WHOLE, LOCK = "files", "whole", ".lock"

@@ -1,0 +1,33 @@
+"""Deletes a folder to which a workload has written."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+
+
+def remove_folder(path: Path) -> str:
+    """Delete a folder and its content. Return the first error if something is left, else an empty text."""
+    left = _remove_tree(path)
+    if not left or not os.geteuid():
+        return left
+    # The modes that a workload has given its folders keep a site without root out.
+    _open_up(path)
+    for above, names, _ in os.walk(path):
+        for name in names:
+            _open_up(Path(above, name))
+    return _remove_tree(path)
+
+
+def _open_up(folder: Path) -> None:
+    with suppress(OSError):  # that of another user stays, and the rest is deleted
+        if not folder.is_symlink():
+            folder.chmod(0o700)
+
+
+def _remove_tree(path: Path) -> str:
+    faults: list[str] = []
+    shutil.rmtree(path, onerror=lambda _, where, told: faults.append(f"{where}: {told[1]}"))
+    return faults[0] if path.exists() and faults else ""
