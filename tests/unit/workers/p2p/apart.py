@@ -7,16 +7,32 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from pathlib import Path
+
+import trio
 
 from capabilities.key.rules.keys import KeyType, PrivateKey
 from tests.unit.workers.p2p.running import Running
+from workers.p2p.loop.connections.hole_punching import Punching
 from workers.p2p.loop.outside import Wanted
 from workers.p2p.rules.settings import Plan
 
 
+def punch_at_the_worst_moment() -> None:
+    """Let all hosts think of hole punching at the same time, as they do now and then by chance."""
+    initiate = Punching.initiate_hole_punch
+
+    async def together(self, peer_id):
+        await trio.sleep(4 - time.time() % 4)
+        return await initiate(self, peer_id)
+
+    Punching.initiate_hole_punch = together
+
+
 def main() -> None:
     """Run until nobody holds our stdin any more."""
+    punch_at_the_worst_moment()
     said = json.loads(sys.stdin.readline())
     seed = bytes.fromhex(said["seed"])
     host = Running(PrivateKey(KeyType.Ed25519, seed), Path(sys.argv[1]))

@@ -5,6 +5,8 @@ https://github.com/libp2p/specs/blob/master/relay/DCUtR.md
 The library does this: both sites dial at the same moment, from the ports on which they listen. This class limits it:
 
 * Only known sites can start it, because the library dials any address that the other site names.
+* Only the site with the lower id starts it. If both do so at once, they take the same role in the handshake, and their
+  next tries come at the same moment again.
 * It uses only TCP: the library dials all addresses at once and would leave a second connection over QUIC.
 * It may be repeated later: the library stops after three tries in all.
 """
@@ -39,7 +41,8 @@ class Punching(DCUtRProtocol):  # type: ignore[misc]  # the library's types are 
 
     async def initiate_hole_punch(self, peer_id: ID) -> bool:
         """Try once to connect to a peer without its relay; return whether that worked."""
-        return self._known(str(peer_id)) and bool(await super().initiate_hole_punch(peer_id))
+        begins = str(self.host.get_id()) < str(peer_id) and self._known(str(peer_id))
+        return begins and bool(await super().initiate_hole_punch(peer_id))
 
     async def _try_unilateral_upgrade(self, peer_id: ID) -> bool:
         """Do nothing: `links` tries direct connections itself."""
